@@ -158,6 +158,7 @@ mod tests {
     const LEADS: LeaseOffer = LeaseOffer {
         ms: 5_000,
         leads: true,
+        needs_vote: true,
     };
     const CANDIDATE: LeaseOffer = LeaseOffer {
         leads: false,

@@ -1,8 +1,8 @@
 //! Decides when a node may exit after SIGTERM.
 //!
-//! Waiting is worthwhile as long as a proxy can evacuate the node's chunks, or may reconnect soon.
-//! If no proxy comes back, waiting would only block a host drain or the deletion of the whole
-//! cache.
+//! Waiting is worthwhile as long as a proxy can evacuate the node's chunks and remove it from the
+//! view, or may reconnect soon. If no proxy comes back, waiting would only block a host drain or
+//! the deletion of the whole cache.
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ impl DrainTimeouts {
 /// The reason why a drain ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Drained {
-    /// The node has no chunks left.
+    /// The node has no chunks left, and its vote is not needed.
     Emptied,
     /// No proxy was connected for too long.
     NoProxy,
@@ -43,16 +43,16 @@ pub(crate) enum Drained {
     TimedOut,
 }
 
-/// Waits until the node may exit: `until_empty` completes or one of the `timeouts` expires.
+/// Waits until the node may exit: `until_unneeded` completes or one of the `timeouts` expires.
 pub(crate) async fn drained(
-    until_empty: impl Future<Output = ()>,
+    until_unneeded: impl Future<Output = ()>,
     linked: watch::Receiver<bool>,
     timeouts: DrainTimeouts,
 ) -> Drained {
     let drained = async {
         tokio::select! {
             biased;
-            () = until_empty => Drained::Emptied,
+            () = until_unneeded => Drained::Emptied,
             () = proxy_absent_for(linked, timeouts.without_proxy) => Drained::NoProxy,
         }
     };

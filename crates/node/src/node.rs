@@ -196,8 +196,8 @@ impl Node {
 
     /// Serves until `shutdown` completes, and then drains.
     ///
-    /// A draining node sends `Bye` and continues to serve requests. This returns once it has no
-    /// chunks left, no proxy is available to evacuate them, or the drain timeout expires.
+    /// A draining node sends `Bye` and continues to serve requests. This returns once the pool needs
+    /// neither its chunks nor its vote, no proxy is available, or the drain timeout expires.
     ///
     /// # Errors
     ///
@@ -256,10 +256,13 @@ impl Node {
 
         info!(used = supervisor.instance.service.used(), "draining");
         supervisor.instance.exit.announced.cancel();
-        let until_empty = supervisor.instance.service.until_empty();
+        let until_unneeded = async {
+            supervisor.instance.service.until_empty().await;
+            supervisor.instance.service.until_released().await;
+        };
         let used = || supervisor.instance.service.used();
         match drained(
-            until_empty,
+            until_unneeded,
             supervisor.watch_linked(),
             DrainTimeouts::new(drain),
         )

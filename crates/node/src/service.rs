@@ -9,7 +9,7 @@ use std::{
     time::Instant,
 };
 
-use infinicache_host::fail_point;
+use infinicache_host::{fail_point, watch};
 use infinicache_wire::{ChunkId, Reply, Request, checksum, message::NodeReport};
 use infinicache_zero_copy::spare;
 use tokio::sync::Notify;
@@ -35,6 +35,8 @@ pub(crate) struct Service {
     until_empty: Notify,
     /// True once the node is empty and exiting. Accessed only while the store is locked.
     is_exiting: AtomicBool,
+    /// True if the last ping has said that the pool's quorums may depend on this node.
+    is_vote_needed: watch::Sender<bool>,
     /// The current leader's latest commit whose value is known to have been removed.
     pub(crate) removed: AtomicU64,
 }
@@ -49,6 +51,7 @@ impl Service {
             resident: Resident::default(),
             until_empty: Notify::new(),
             is_exiting: AtomicBool::new(false),
+            is_vote_needed: watch::Sender::new(false),
             removed: AtomicU64::new(0),
         }
     }
@@ -90,6 +93,7 @@ impl Service {
         match request {
             Request::Ping { now_ms, lease } => {
                 self.acceptor().on_ping(now_ms, lease, now);
+                self.is_vote_needed.send_replace(lease.needs_vote);
                 let report = serde_json::to_vec(&self.report(now));
                 let bytes = report.expect("a report serializes to JSON").into();
                 Reply::Done { bytes, checksum: 0 }
@@ -316,6 +320,14 @@ impl Service {
     pub(crate) async fn until_empty(&self) {
         while !self.close_if_empty() {
             self.until_empty.notified().await;
+        }
+    }
+
+    /// Waits until the leader no longer needs this node's vote.
+    pub(crate) async fn until_released(&self) {
+        if !fail_point("vote_outlasts_chunks") {
+            let mut is_needed = self.is_vote_needed.subscribe();
+            let _ = is_needed.wait_for(|is_needed| !*is_needed).await;
         }
     }
 

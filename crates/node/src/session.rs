@@ -487,6 +487,7 @@ mod tests {
         let lease = LeaseOffer {
             ms: 5_000,
             leads: true,
+            needs_vote: true,
         };
         acceptor.on_ping(1, lease, now);
         assert!(session.abandon_candidate(&acceptor, now));
@@ -504,6 +505,7 @@ mod tests {
         let lease = LeaseOffer {
             ms: 5_000,
             leads: true,
+            needs_vote: true,
         };
         led.on_welcome(1, Duration::ZERO, now);
         led.on_ping(1, lease, now);

@@ -56,6 +56,8 @@ pub struct LeaseOffer {
     /// True if the sender is an established leader with a majority of its members, rather than a
     /// candidate that is still recovering.
     pub leads: bool,
+    /// True if the sender's quorums may depend on the node, which must then not end its drain.
+    pub needs_vote: bool,
 }
 
 /// A request to a node.
@@ -369,8 +371,12 @@ mod tests {
 
     fn request() -> impl Strategy<Value = Request> {
         prop_oneof![
-            (any::<u64>(), any::<u32>(), any::<bool>()).prop_map(|(now_ms, ms, leads)| {
-                let lease = LeaseOffer { ms, leads };
+            any::<(u64, u32, bool, bool)>().prop_map(|(now_ms, ms, leads, needs_vote)| {
+                let lease = LeaseOffer {
+                    ms,
+                    leads,
+                    needs_vote,
+                };
                 Request::Ping { now_ms, lease }
             }),
             (chunk(), any::<u32>(), any::<u64>()).prop_map(|(chunk, sequence, at_ms)| {

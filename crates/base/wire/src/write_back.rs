@@ -107,6 +107,28 @@ pub enum Purpose {
     Through,
 }
 
+/// The leader's confirmation of a claim on a key that is being changed at the origin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hold {
+    /// The version from which the claim lasts for another [`CLAIM_LIFETIME`].
+    pub since: Version,
+    /// What has happened since the previous confirmation.
+    pub continuity: Continuity,
+}
+
+/// Whether a claim has kept conditional writes of its key out of the backlog. Worse cases are greater.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Continuity {
+    /// It has, or there was no write of the key.
+    #[default]
+    Unbroken,
+    /// It has lapsed, and the leader does not know all writes since.
+    Unknown,
+    /// It has lapsed, and the backlog has taken a write of the key.
+    Overtaken,
+}
+
 /// The ID of a multipart upload that the cache keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UploadId(pub u128);
@@ -126,6 +148,13 @@ pub enum BacklogRequest {
     Reserve(Claim),
     /// Keeps a claim for another [`CLAIM_LIFETIME`].
     Renew(Claim),
+    /// Makes or renews a claim with [`Purpose::Through`], and asks whether it has lapsed.
+    Hold {
+        /// The [`Claim::id`].
+        id: u64,
+        /// The [`Hold::since`] of the last reply, if there was one.
+        since: Option<Version>,
+    },
     /// Ends a claim, whether or not its write was committed.
     Release(Claim),
     /// Asks whether there is room for an object of this size. Release 0.2 has no reservations.
@@ -164,6 +193,8 @@ pub enum BacklogReply {
     Pending(Pending),
     /// The leader does not write this back, so the sender has to write to the origin.
     Declined,
+    /// The key is claimed.
+    Held(Hold),
     /// The delete has this version, or its condition has failed.
     Deleted(Option<Version>),
     /// This many writes were given up.

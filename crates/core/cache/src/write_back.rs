@@ -5,6 +5,7 @@
 //! the origin's version. The *cursor* records up to which entry the flush has finished.
 //!
 //! - `bound`, `admission`: decide whether there is room for a write;
+//! - `claims`: tells a write that goes through whether another has overtaken it;
 //! - `risk`: judges whether the nodes keep it safe enough;
 //! - `acknowledgement`: decides whether its writer has to wait for the flush;
 //! - [`append`]: commits an entry;
@@ -22,6 +23,7 @@ pub(crate) mod admission;
 pub(crate) mod append;
 mod bound;
 mod cached;
+mod claims;
 mod decisions;
 pub(crate) mod final_flush;
 pub(crate) mod flusher;

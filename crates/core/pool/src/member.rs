@@ -56,6 +56,9 @@ pub struct Member {
     pub memory: MemberMemory,
     draining: AtomicBool,
     left: AtomicBool,
+    /// True once the pool no longer needs its vote, and once it has confirmed a ping that says so.
+    released: AtomicBool,
+    release_confirmed: AtomicBool,
     surplus: AtomicBool,
     /// The last time that it was suspected.
     suspected: Mutex<Option<Instant>>,
@@ -82,6 +85,8 @@ impl Member {
             memory: MemberMemory::new(hello.capacity, hello.memory),
             draining: AtomicBool::new(false),
             left: AtomicBool::new(false),
+            released: AtomicBool::new(false),
+            release_confirmed: AtomicBool::new(false),
             suspected: Mutex::new(None),
             surplus: AtomicBool::new(false),
             link: Mutex::default(),
@@ -204,6 +209,29 @@ impl Member {
 
     pub(crate) fn leave(&self) {
         self.left.store(true, Relaxed);
+    }
+
+    /// Returns whether it has said goodbye and is empty, so that only its vote keeps it running.
+    pub(crate) fn is_ready_to_exit(&self) -> bool {
+        self.has_left() && self.memory.is_empty()
+    }
+
+    /// Lets it exit without its vote, from the next ping on. Returns `false` if it already may.
+    pub(crate) fn release(&self) -> bool {
+        !self.released.swap(true, Relaxed)
+    }
+
+    pub(crate) fn is_released(&self) -> bool {
+        self.released.load(Relaxed)
+    }
+
+    pub(crate) fn confirm_release(&self) {
+        self.release_confirmed.store(true, Relaxed);
+    }
+
+    /// Returns whether it has replied to a ping that told it of its release.
+    pub(crate) fn has_confirmed_release(&self) -> bool {
+        self.release_confirmed.load(Relaxed)
     }
 
     /// Returns whether it was suspected within `time` before `now`.

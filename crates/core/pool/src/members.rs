@@ -76,6 +76,12 @@ impl Members {
         members.map(|member| member.value().clone()).collect()
     }
 
+    /// Returns whether any member has chunks, by this leader's accounting or by its own report.
+    pub(crate) fn hold_data(&self) -> bool {
+        let mut members = self.all.iter();
+        members.any(|member| !member.memory.is_empty() || member.report().used_bytes > 0)
+    }
+
     /// Returns a member and its link, if it is connected.
     pub(crate) fn linked(&self, id: MemberId) -> Option<(Arc<Member>, MuxLink)> {
         let member = self.get(id)?;

@@ -164,6 +164,11 @@ impl Membership {
         self.advance();
     }
 
+    /// Returns the epoch of the view that this leader has inherited.
+    pub(crate) fn inherited_epoch(&self) -> Option<u64> {
+        self.state().inherited_epoch
+    }
+
     /// Discards the view, because the state that it was derived from is stale.
     pub fn reset_view(&self) {
         self.state().reset();
@@ -438,6 +443,19 @@ impl WitnessedMembership {
     /// Returns whether the view has any members.
     pub(crate) fn has_members(&self) -> bool {
         self.0.view().members > 0
+    }
+
+    /// Returns whether the committed view has enough members for a write with full parity.
+    pub(crate) fn can_hold_backlog(&self) -> bool {
+        let mut members = self.0.members.all();
+        let state = self.0.state();
+        members.retain(|member| state.view.contains(member.instance) && !member.is_ready_to_exit());
+        members.len() > state.parity
+    }
+
+    /// Makes the record's task check whether a write is due.
+    pub(crate) fn notify(&self) {
+        self.0.notify_waiters();
     }
 
     /// Returns a receiver that is notified when the committed view changes, or a change waits for

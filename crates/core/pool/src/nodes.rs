@@ -55,7 +55,7 @@ impl Nodes {
         let leader_record = shared.leader_record(&termination);
         Self(Arc::new(PoolParts {
             admission: shared.admission(&actions, &observer),
-            ticker: shared.ticker(&actions, &termination),
+            ticker: shared.ticker(&actions, &termination, leader_record.clone()),
             availability: shared.availability(&actions),
             routes: shared.routes(),
             resignation: shared.resignation(&actions, leader_record),
@@ -128,6 +128,12 @@ impl Nodes {
     /// Returns this leader's record at the witness, if there is a witness.
     pub fn leader_record(&self) -> Option<&Arc<LeaderRecord>> {
         self.0.resignation.record.as_ref()
+    }
+
+    /// Returns an epoch after which no other leader has served requests, if recovery has found one.
+    pub fn previous_epoch(&self) -> Option<u64> {
+        let of_witness = || self.leader_record()?.memberless_predecessor();
+        self.membership().inherited_epoch().or_else(of_witness)
     }
 
     /// Resigns leadership permanently. Requests in progress must be answered before this is called.

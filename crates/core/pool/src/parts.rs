@@ -16,7 +16,8 @@ use super::{
 };
 use crate::{
     health::{
-        departures::Departures, ping::Pings, predecessors::Predecessors, suspicion::Suspicion,
+        departures::Departures, exits::Exits, ping::Pings, predecessors::Predecessors,
+        suspicion::Suspicion,
     },
     leadership::{
         leader_record::LeaderRecord, lease::ServingLease, prepare_phase::PreparePhase,
@@ -100,6 +101,7 @@ impl SharedState {
             termination: termination.clone(),
             last: Mutex::default(),
             marks: Mutex::default(),
+            memberless_predecessor: Mutex::default(),
         }))
     }
 
@@ -111,6 +113,7 @@ impl SharedState {
         Resignation {
             membership: self.membership.clone(),
             members: self.members.clone(),
+            prepare: self.prepare.clone(),
             pings: actions.pings.clone(),
             record,
         }
@@ -130,6 +133,7 @@ impl SharedState {
     fn pings(&self, wakes: &Arc<Wakes>) -> Arc<Pings> {
         Arc::new(Pings {
             timeout: Pings::initial_timeout(),
+            has_witness: self.settings.witness.is_some(),
             clock: self.settings.clock.clone(),
             lease: self.lease.clone(),
             nodes: self.nodes.clone(),
@@ -222,7 +226,12 @@ impl SharedState {
         }
     }
 
-    pub(crate) fn ticker(&self, actions: &Arc<Actions>, termination: &Arc<Termination>) -> Ticker {
+    pub(crate) fn ticker(
+        &self,
+        actions: &Arc<Actions>,
+        termination: &Arc<Termination>,
+        record: Option<Arc<LeaderRecord>>,
+    ) -> Ticker {
         Ticker {
             timing: self.settings.timing,
             lease: self.lease.clone(),
@@ -230,6 +239,13 @@ impl SharedState {
             members: self.members.clone(),
             membership: self.membership.clone(),
             predecessors: self.predecessors(actions),
+            exits: Exits {
+                members: self.members.clone(),
+                membership: self.membership.clone(),
+                prepare: self.prepare.clone(),
+                pings: actions.pings.clone(),
+                record,
+            },
             actions: actions.clone(),
             termination: termination.clone(),
         }

@@ -5,7 +5,7 @@ use infinicache_engine::Error;
 use infinicache_wire::{
     Version,
     control::ControlCommand,
-    write_back::{BacklogReply, BacklogRequest, Claim, Purpose},
+    write_back::{BacklogReply, BacklogRequest, Claim, Hold, Purpose},
 };
 
 use crate::{
@@ -30,6 +30,31 @@ impl LeaderClient {
             Purpose::Object | Purpose::Completion(_) => BacklogRequest::Admit(claim.size),
         };
         self.backlog(key, request).await
+    }
+
+    /// Makes or renews `claim` on `key`, which was last confirmed at `since`. Returns `None` if the leader
+    /// has no backlog for the key, or is too old to confirm claims.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request does.
+    pub async fn hold_key(
+        &self,
+        key: &Bytes,
+        claim: Claim,
+        since: Option<Version>,
+    ) -> Result<Option<Hold>, Error> {
+        let request = BacklogRequest::Hold {
+            id: claim.id,
+            since,
+        };
+        match self.backlog(key, request).await {
+            Ok(BacklogReply::Held(hold)) => Ok(Some(hold)),
+            Err(error) if is_syntax_error(&error) => {
+                self.reserve_backlog(key, claim).await.map(|_| None)
+            }
+            reply => reply.map(|_| None),
+        }
     }
 
     /// Queues a delete that needs no order among its like. An older leader queues an ordinary one.

@@ -53,6 +53,29 @@ async fn draining_node_serves_until_empty() {
 }
 
 #[tokio::test]
+async fn empty_node_stays_while_its_vote_is_needed() {
+    let ping = |needs_vote| Request::Ping {
+        now_ms: 1,
+        lease: infinicache_wire::LeaseOffer {
+            ms: 60_000,
+            leads: true,
+            needs_vote,
+        },
+    };
+    let node = TestNode::start(&[]).await;
+    let (_proxy, mut link) = node.linked().await;
+    link.ask(ping(true)).await;
+    let ended = node.terminate();
+    assert!(is_bye(&link.frame().await.unwrap()));
+    for _ in 0..20 {
+        assert!(matches!(link.ask(ping(true)).await, Reply::Done { .. }));
+    }
+    link.ask(ping(false)).await;
+    assert!(link.closes().await);
+    soon(ended).await.unwrap().unwrap();
+}
+
+#[tokio::test]
 async fn node_exits_after_the_drain_timeout() {
     let node = TestNode::start(&["--drain=300ms"]).await;
     let (_proxy, mut link) = node.linked().await;

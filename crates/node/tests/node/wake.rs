@@ -152,7 +152,11 @@ async fn second_proxy_is_rejected_while_leader_has_lease() {
     let mut link = first.accept(true).await;
     let ping = |leads| Request::Ping {
         now_ms: 1,
-        lease: LeaseOffer { ms: 60_000, leads },
+        lease: LeaseOffer {
+            ms: 60_000,
+            leads,
+            needs_vote: false,
+        },
     };
     link.ask(ping(true)).await;
 

@@ -35,6 +35,7 @@ mod etag;
 #[cfg(any(test, fuzzing))]
 mod fuzzing;
 mod gateway;
+mod key_claim;
 mod keys;
 mod md5s;
 mod memo;

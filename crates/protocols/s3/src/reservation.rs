@@ -45,22 +45,6 @@ impl Reservation {
         })
     }
 
-    /// Tells the leader that `key` is about to change at the origin.
-    pub(crate) async fn of_key(store: &Store, key: OriginKey) -> Result<Self> {
-        let reservation = Self::new(store, key, 0, Purpose::Through)?;
-        let leader = store.connect().await?;
-        leader
-            .reserve_backlog(&reservation.key.stored_key, reservation.claim)
-            .await?;
-        Ok(reservation)
-    }
-
-    /// Ends the claim before the client's next request can arrive, which a drop does not ensure.
-    pub(crate) async fn release(&self, store: &Store) {
-        let request = BacklogRequest::Release(self.claim);
-        let _ = Box::pin(store.leader().backlog(&self.key.stored_key, request)).await;
-    }
-
     /// Waits for the room. Returns `false` if the write should go to the origin instead.
     ///
     /// # Errors

@@ -29,6 +29,7 @@ use crate::{
     call::Call,
     error::{Result, S3Error},
     etag,
+    key_claim::KeyClaim,
     metadata::{Metadata, STORAGE_CLASS},
     origin_key::OriginKey,
     origin_retries::{self, Frames},
@@ -36,7 +37,6 @@ use crate::{
         checksum::Algorithm,
         digest::{Content, PendingDigests},
     },
-    reservation::Reservation,
     response::{self, Outcome},
     route::ENCRYPTION,
     staging::Staging,
@@ -71,7 +71,7 @@ pub(crate) struct Through {
     store: Store,
     waiter: Waiter,
     /// See [`Self::claim_key`].
-    claim: Option<Arc<Reservation>>,
+    claim: Option<Arc<KeyClaim>>,
     request: ForwardRequest,
     bucket: Arc<Bucket>,
     /// The key that the client has named.
@@ -375,7 +375,12 @@ impl Through {
     /// precede [`Self::follow_backlog`], which waits for those that are already there.
     async fn claim_key(&mut self) -> Result<()> {
         if self.bucket.mode == WriteMode::Back {
-            let claim = Reservation::of_key(&self.store, self.key.clone()).await?;
+            let claim = KeyClaim::new(
+                &self.store,
+                self.key.stored_key.clone(),
+                &self.request.headers,
+            )
+            .await?;
             self.claim = Some(Arc::new(claim));
         }
         Ok(())
@@ -565,7 +570,7 @@ impl Through {
                 leader.invalidate(&key).await?;
             }
             if let Some(claim) = claim {
-                claim.release(&store).await;
+                claim.end(status.is_success()).await?;
             }
             result
         });

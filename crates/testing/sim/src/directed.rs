@@ -17,6 +17,7 @@
 //! - `write_back`: a bucket is written back to its origin.
 //! - `transfers`: workers, group commits and unordered writes.
 //! - `backlog_hosts`: the pool changes under a backlog that must survive a host.
+//! - `backlog_leaders`: a new leader must learn what only its predecessor knew of a backlog.
 //! - `silence`: nodes become unresponsive and return.
 //! - `store`: values are parked in the backing store and restored.
 //! - `takeovers`: two proxies run concurrently without knowing of each other.
@@ -25,6 +26,7 @@
 //! - `dead_host`: the leader's host dies under load.
 
 mod backlog_hosts;
+mod backlog_leaders;
 mod changes;
 mod dead_host;
 mod departures;
@@ -132,6 +134,10 @@ pub(crate) fn swarm(directed: Directed) -> Swarm {
         | Directed::BacklogRepair
         | Directed::BacklogDemotion
         | Directed::BacklogLoss => backlog_hosts::swarm(directed),
+        Directed::BacklogMark => Swarm {
+            drain: "60s",
+            ..small((3, 1, 2))
+        },
         _ if directed.writes_back() => write_back::swarm(directed),
         _ => small((5, 1, 1)),
     }
@@ -227,6 +233,8 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
             hosts::play(world, backlog_hosts::demotion(world.clone())).await;
         }
         Directed::BacklogLoss => hosts::play(world, backlog_hosts::loss(world.clone())).await,
+        Directed::BacklogMark => hosts::play(world, backlog_leaders::mark(world.clone())).await,
+        Directed::LapsedClaim => hosts::play(world, backlog_leaders::claim(world.clone())).await,
         Directed::BacklogOnHosts => hosts::play(world, write_back::lost_host(world.clone())).await,
         Directed::Flush => internal_objects::flush(world).await,
         Directed::FullStore => store::full_store(world).await,

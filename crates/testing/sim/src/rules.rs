@@ -308,6 +308,16 @@ pub const RULES: &[Rule] = &[
         "a front uses its key leases only while its session is valid",
     ),
     rule(
+        "lapsed_claims_are_checked",
+        Directed::LapsedClaim,
+        "a write that goes through fails if the backlog took a write of its key while its claim had lapsed",
+    ),
+    rule(
+        "last_members_wait_for_mark",
+        Directed::BacklogMark,
+        "the last members exit only once the witness knows that they have no backlog",
+    ),
+    rule(
         "late_requests_settle",
         Directed::LateFlush,
         "after a request with an unknown outcome, the next change of its key waits",
@@ -366,6 +376,16 @@ pub const RULES: &[Rule] = &[
         "losses_hold_later_writes",
         Directed::LostBacklog,
         "a lost write is named, and later ones wait for an operator",
+    ),
+    rule(
+        "mark_follows_view",
+        Directed::BacklogMark,
+        "the witness says that there may be a backlog only while a committed view could hold one",
+    ),
+    rule(
+        "mark_precedes_acknowledgement",
+        Directed::BacklogMark,
+        "an unflushed write is acknowledged only once the witness says that there may be a backlog",
     ),
     rule(
         "memberless_for_a_lease_only",
@@ -586,6 +606,11 @@ pub const RULES: &[Rule] = &[
         "view_quorum",
         Directed::UnstoredView,
         "a view is committed only when a quorum has stored it",
+    ),
+    rule(
+        "vote_outlasts_chunks",
+        Directed::BacklogDrain,
+        "a drained node exits only once a view without it is committed",
     ),
     rule(
         "voters_span_hosts",

@@ -350,6 +350,10 @@ pub enum Directed {
     BacklogDemotion,
     /// More nodes die than a backlog has parity, and then the leader.
     BacklogLoss,
+    /// Leaders die while their first members join, while their last ones leave, and with all of them.
+    BacklogMark,
+    /// The leader changes while a conditional write goes through.
+    LapsedClaim,
     /// A backlog waits in a pool that is otherwise idle and nearly empty.
     IdleBacklog,
     /// A parked value is deleted while the store is full, and everything is killed.
@@ -456,6 +460,8 @@ impl Directed {
         Self::BacklogRepair,
         Self::BacklogDemotion,
         Self::BacklogLoss,
+        Self::BacklogMark,
+        Self::LapsedClaim,
         Self::IdleBacklog,
         Self::FullStore,
         Self::ConditionalWrites,
@@ -488,6 +494,8 @@ impl Directed {
                 | Self::BacklogRepair
                 | Self::BacklogDemotion
                 | Self::BacklogLoss
+                | Self::BacklogMark
+                | Self::LapsedClaim
                 | Self::IdleBacklog
         )
     }
@@ -513,6 +521,8 @@ impl Directed {
     pub(crate) fn replicas(self) -> usize {
         match self {
             Self::FrozenWorker
+            | Self::BacklogMark
+            | Self::LapsedClaim
             | Self::UnheardSuccessor
             | Self::UnwitnessedMembers
             | Self::NeededMember
@@ -595,6 +605,7 @@ impl Directed {
             | Self::DoubtfulOverwrite
             | Self::ReplacedSource
             | Self::FullBacklog
+            | Self::LapsedClaim
             | Self::IdleBacklog
             | Self::Uncommitted => Faults::Within,
             // These scenarios depend on an order of events that long random delays would break.
@@ -611,6 +622,7 @@ impl Directed {
             | Self::BacklogRepair
             | Self::BacklogDemotion
             | Self::BacklogLoss
+            | Self::BacklogMark
             | Self::LeasedInIsolation => Faults::Beyond,
             _ => Faults::Often,
         }

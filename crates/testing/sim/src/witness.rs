@@ -24,8 +24,6 @@ pub(crate) struct SimulatedWitness {
     cut_off: Mutex<BTreeSet<IpAddr>>,
     /// The longest transit in milliseconds, if nothing is lost.
     reliable: Mutex<Option<u64>>,
-    /// True if a new leader has found none of the members that the record announced.
-    pub(crate) saw_empty_restart: Mutex<bool>,
 }
 
 impl SimulatedWitness {
@@ -43,7 +41,6 @@ impl SimulatedWitness {
             record: Mutex::new((record, 0)),
             cut_off: Mutex::default(),
             reliable: Mutex::default(),
-            saw_empty_restart: Mutex::default(),
         }
     }
 
@@ -111,12 +108,9 @@ impl Witness for SimulatedWitness {
                 let mut current = self.record();
                 let is_expected = expected == Some(revision(current.1));
                 if is_expected {
-                    *self.saw_empty_restart.lock() |= current.0.epoch != record.epoch
-                        && current.0.electorate != Electorate::Nobody
-                        && record.electorate == Electorate::Nobody;
                     *current = (record, current.1 + 1);
                     let by = Process::current();
-                    tracing::info!(?by, electorate = ?record.electorate, "the witness changes");
+                    tracing::info!(?by, electorate = ?record.electorate, backlog = ?record.backlog, "the witness changes");
                 }
                 is_expected.then(|| revision(current.1))
             };

@@ -108,7 +108,7 @@ macro_rules! requests {
 }
 
 requests! {
-    Ping { now_ms, lease }: now_ms = checksum, lease = want unit;
+    Ping { now_ms, lease }: now_ms = checksum, lease = want unit chunk;
     Put { chunk, unit, checksum, bytes }:
         chunk = chunk, unit = unit, checksum = checksum, bytes = payload;
     Finish { chunk, units, label }: chunk = chunk, units = unit, label = payload;
@@ -134,14 +134,20 @@ impl<P> FrameField<P> for P {
     }
 }
 
-impl FrameField<(u32, u32)> for LeaseOffer {
-    fn put(self) -> (u32, u32) {
-        (self.ms, self.leads.into())
+/// `needs_vote` is the chunk index, which earlier releases leave at 0 and do not read.
+impl FrameField<(u32, u32, ChunkId)> for LeaseOffer {
+    fn put(self) -> (u32, u32, ChunkId) {
+        let mut chunk = Header::of(Kind::Ping).chunk_id();
+        chunk.index = self.needs_vote.into();
+        (self.ms, self.leads.into(), chunk)
     }
 
-    fn take((ms, leads): (u32, u32)) -> Result<Self, FrameError> {
-        let leads = leads != 0;
-        Ok(Self { ms, leads })
+    fn take((ms, leads, chunk): (u32, u32, ChunkId)) -> Result<Self, FrameError> {
+        Ok(Self {
+            ms,
+            leads: leads != 0,
+            needs_vote: chunk.index != 0,
+        })
     }
 }
 

@@ -54,6 +54,7 @@ impl Keyspace {
         let reply = match request {
             BacklogRequest::Reserve(claim) => inquiry.reserve(claim).await,
             BacklogRequest::Renew(claim) => inquiry.renew(claim),
+            BacklogRequest::Hold { id, since } => inquiry.hold(id, since).await,
             BacklogRequest::Release(claim) => inquiry.release(claim),
             BacklogRequest::Admit(size) => inquiry.admit(size),
             BacklogRequest::AdmitPart(size) => inquiry.admit_part(size),

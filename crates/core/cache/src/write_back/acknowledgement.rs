@@ -35,6 +35,11 @@ impl Inquiry<'_> {
         if entry.is_through {
             return Ok(self.pending(&queue, version, index + 1));
         }
+        // Otherwise the loss of this write with all its nodes would not be reported.
+        let record = self.cache.nodes().leader_record();
+        if !record.is_none_or(|record| record.announce_backlog()) {
+            return Ok(self.pending(&queue, version, index + 1));
+        }
         if version.epoch == self.cache.epoch() {
             return Ok(BacklogReply::Ready);
         }

@@ -121,10 +121,12 @@ impl Inquiry<'_> {
                 .of_part(&self.parts_prefix(upload));
         }
         if claim.purpose == Purpose::Through {
-            self.backlog
-                .bypasses
-                .lock()
-                .insert(self.key, claim.id, clock::now());
+            self.backlog.bypasses.lock().insert(
+                self.key,
+                claim.id,
+                self.cache.next_version(),
+                clock::now(),
+            );
         }
         self.backlog.ledger.lock().renew(claim.id, clock::now());
         BacklogReply::Ready

@@ -39,6 +39,7 @@ const PREFLIGHT_TIMEOUT: Bounds = Bounds {
 #[derive(Debug)]
 pub(crate) struct Pings {
     pub(crate) timeout: Mutex<AdaptiveTimeout>,
+    pub(crate) has_witness: bool,
     pub(crate) clock: PoolClock,
     pub(crate) lease: Arc<ServingLease>,
     pub(crate) nodes: Arc<NodeList>,
@@ -133,15 +134,21 @@ impl Pings {
         // its promise outlasts the lease.
         let (sent, lease_start) = (clock::now(), clock::boottime());
         let now_ms = self.clock.unix_ms();
+        let is_released = member.is_released();
         let lease = LeaseOffer {
             ms: self.lease.length_ms(),
             leads: !self.prepare.is_recovering() && self.lease.may_serve(),
+            // Only a witness could make the next leader miss the members of an empty pool.
+            needs_vote: !is_released && (self.has_witness || self.members.hold_data()),
         };
         let reply = link.call(Request::Ping { now_ms, lease }).await;
         let Reply::Done { bytes, .. } = reply else {
             debug!(node = %self.nodes.name(member.node), ?reply, "ping failed");
             return false;
         };
+        if is_released {
+            member.confirm_release();
+        }
         let now = clock::now();
         self.timeout().record(now, now - sent);
         self.membership.record_ping_reply(member, lease_start);

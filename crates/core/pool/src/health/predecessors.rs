@@ -49,8 +49,11 @@ impl Predecessors {
             let Some(link) = member.link() else { continue };
             let silence = clock::now().saturating_duration_since(link.mux().heard().max(since));
             let is_empty = member.memory.is_empty();
-            let can_release = is_empty && !self.membership.may_be_member(member.id);
-            if silence > self.timing.dead_after || can_release {
+            // Without its link, a member that has not learned of its release would delay its exit.
+            let is_done = is_empty
+                && member.has_confirmed_release()
+                && !self.membership.may_be_member(member.id);
+            if silence > self.timing.dead_after || is_done {
                 self.departures.lose(member.id);
                 continue;
             }

@@ -6,6 +6,8 @@
 //! - serves requests without members only while the witness names it;
 //! - records that there are members before the first one joins the view, and that there are none
 //!   before the last one leaves it;
+//! - records that there may be a backlog while its committed view could hold one, and acknowledges
+//!   no unflushed write before that;
 //! - continues without a majority of its members only if the witness still names it;
 //! - steps down when another leader has written the record. The exception is its predecessor's
 //!   record, if it took over while the witness was unreachable.
@@ -61,6 +63,8 @@ pub struct LeaderRecord {
     pub(crate) termination: Arc<Termination>,
     pub(crate) last: Mutex<Option<LastRecord>>,
     pub(crate) marks: Mutex<Marks>,
+    /// The epoch of the previous leader, if its record says that it had no members.
+    pub(crate) memberless_predecessor: Mutex<Option<u64>>,
 }
 
 /// The sources of the record's [`BacklogMark`].
@@ -69,6 +73,15 @@ pub(crate) struct Marks {
     /// That of the previous leader, which is passed on until the cache has taken it.
     inherited: Option<BacklogMark>,
     own: BacklogMark,
+    /// True if the witness may say that there is no backlog. A leader that has never reached the witness
+    /// assumes what leaders with members have there.
+    may_be_empty: bool,
+}
+
+impl Marks {
+    fn highest(&self) -> BacklogMark {
+        self.own.max(self.inherited.unwrap_or_default())
+    }
 }
 
 /// The record that was last read or written.
@@ -110,6 +123,9 @@ impl LeaderRecord {
             _ => false,
         };
         if !is_same {
+            self.marks.lock().may_be_empty = found
+                .as_ref()
+                .is_none_or(|(record, _)| record.backlog == BacklogMark::Empty);
             if let Some((record, _)) = &found
                 && (last.is_none() || record.run != self.run)
             {
@@ -118,6 +134,8 @@ impl LeaderRecord {
                     (BacklogMark::Open, Electorate::Nobody) => BacklogMark::Lost,
                     (mark, _) => mark,
                 });
+                *self.memberless_predecessor.lock() =
+                    (record.electorate == Electorate::Nobody).then_some(record.epoch);
             }
             *last = found.map(|(record, revision)| LastRecord {
                 record,
@@ -140,15 +158,65 @@ impl LeaderRecord {
         self.marks.lock().own = mark;
     }
 
-    fn mark(&self, electorate: Electorate, lease: Duration) -> BacklogMark {
-        let marks = self.marks.lock();
-        let mark = marks.own.max(marks.inherited.unwrap_or_default());
-        // A write does not wait for the witness, so any leader with members may have accepted one.
-        if electorate == Electorate::Nobody || lease.is_zero() {
-            mark
-        } else {
-            mark.max(BacklogMark::Open)
+    /// Records that there is an unflushed write. Returns whether it may be acknowledged, because the
+    /// next leader would know of a backlog even without the nodes.
+    pub fn announce_backlog(&self) -> bool {
+        let is_known = {
+            let mut marks = self.marks.lock();
+            marks.own = marks.own.max(BacklogMark::Open);
+            !marks.may_be_empty
+        };
+        if !is_known {
+            self.membership.notify();
         }
+        is_known || fail_point("mark_precedes_acknowledgement")
+    }
+
+    pub(crate) fn memberless_predecessor(&self) -> Option<u64> {
+        *self.memberless_predecessor.lock()
+    }
+
+    /// Returns the lowest mark of a record with `electorate`.
+    fn lowest_mark(&self, electorate: Electorate) -> BacklogMark {
+        // The mark comes before the first write, so that writes need not wait for the witness. Any
+        // sooner, a leader that dies while its first members join would seem to have lost writes.
+        if electorate != Electorate::Nobody
+            && (self.membership.can_hold_backlog() || fail_point("mark_follows_view"))
+        {
+            BacklogMark::Open
+        } else {
+            BacklogMark::Empty
+        }
+    }
+
+    /// Returns the mark that the witness should have, unless it is known to have it.
+    fn unwritten_mark(&self) -> Option<BacklogMark> {
+        let lowest = self.lowest_mark(self.membership.electorate().electorate);
+        let recorded = self.last().as_ref().map(|last| last.record.backlog);
+        let marks = self.marks.lock();
+        let wanted = marks.highest().max(lowest);
+        let is_written =
+            recorded == Some(wanted) && marks.may_be_empty == (wanted == BacklogMark::Empty);
+        (!is_written).then_some(wanted)
+    }
+
+    /// Returns whether the witness has yet to learn that there is no backlog.
+    pub(crate) fn owes_empty_mark(&self) -> bool {
+        self.unwritten_mark() == Some(BacklogMark::Empty)
+    }
+
+    /// Returns the mark of a record that is about to be written.
+    fn begin_write(&self, electorate: Electorate, lease: Duration) -> BacklogMark {
+        let lowest = if lease.is_zero() {
+            BacklogMark::Empty
+        } else {
+            self.lowest_mark(electorate)
+        };
+        let mut marks = self.marks.lock();
+        let mark = marks.highest().max(lowest);
+        // A write may succeed even if its reply is lost.
+        marks.may_be_empty |= mark == BacklogMark::Empty;
+        mark
     }
 
     /// Writes this leader's record. Returns `false` if the swap lost to another leader's record.
@@ -159,7 +227,7 @@ impl LeaderRecord {
             electorate,
             lease_ms: lease.as_millis() as u64,
             told_ms: self.clock.unix_ms(),
-            backlog: self.mark(electorate, lease),
+            backlog: self.begin_write(electorate, lease),
         };
         // The lease counts from before the write. Others count from when they read it, which is
         // later.
@@ -186,6 +254,7 @@ impl LeaderRecord {
             revision,
             since: sent,
         });
+        self.marks.lock().may_be_empty = record.backlog == BacklogMark::Empty;
         if electorate == Electorate::Nobody {
             self.lease
                 .witnessed(sent + lease * USABLE_LEASE_PERCENT / 100);
@@ -299,7 +368,7 @@ impl LeaderRecord {
         }
     }
 
-    /// Rewrites the record periodically and whenever the electorate changes. Returns when this
+    /// Rewrites the record periodically and whenever the electorate or the mark changes. Returns when this
     /// leader resigns, or steps down because another has written the record.
     pub async fn maintain(&self) {
         let (lease, mut failures) = (self.witness.lease(), 0);
@@ -360,12 +429,13 @@ impl LeaderRecord {
     /// Returns the time until the record must be written.
     fn due(&self, wanted: WantedElectorate) -> Duration {
         let lease = self.witness.lease();
+        let is_mark_outdated = self.unwritten_mark().is_some();
         let last = self.last();
         let ours = last.as_ref().filter(|it| it.record.run == self.run);
         let Some(last) = ours.filter(|it| it.record.electorate == wanted.electorate) else {
             return Duration::ZERO;
         };
-        if wanted.proposal.is_some() {
+        if wanted.proposal.is_some() || is_mark_outdated {
             return Duration::ZERO;
         }
         // Without members the record is the lease, so it must be renewed well before it expires.

@@ -10,7 +10,7 @@ use infinicache_host::fail_point;
 use tokio::time;
 use tracing::info;
 
-use super::leader_record::LeaderRecord;
+use super::{leader_record::LeaderRecord, prepare_phase::PreparePhase};
 use crate::{health::ping::Pings, members::Members, membership::Membership};
 
 /// How long members may take to acknowledge the resignation.
@@ -21,6 +21,7 @@ const DEADLINE: Duration = Duration::from_millis(300);
 pub(crate) struct Resignation {
     pub(crate) membership: Arc<Membership>,
     pub(crate) members: Arc<Members>,
+    pub(crate) prepare: Arc<PreparePhase>,
     pub(crate) pings: Arc<Pings>,
     pub(crate) record: Option<Arc<LeaderRecord>>,
 }
@@ -35,6 +36,12 @@ impl Resignation {
         // The lease had to end first: these pings now offer a lease of 0, which releases the
         // members.
         let members = self.members.all();
+        // There may be no next leader, and an empty pool gives its nodes no reason to wait for one.
+        if !self.prepare.is_recovering() && members.iter().all(|member| member.memory.is_empty()) {
+            for member in &members {
+                member.release();
+            }
+        }
         let heard = members.iter().map(|member| async {
             let link = member.link()?;
             let pinged = time::timeout(DEADLINE, self.pings.exchange(member, &link)).await;

@@ -34,7 +34,9 @@ pub(super) struct ViewState {
     in_flight: BTreeSet<(InstanceId, u64)>,
     unsafe_changes: u64,
     epoch: Epoch,
-    parity: usize,
+    /// The epoch of the view that this leader has recovered.
+    pub(super) inherited_epoch: Option<u64>,
+    pub(super) parity: usize,
     /// True if the view records hosts, and its quorums survive the loss of one.
     pub(super) survives_host: bool,
     /// The electorate that the witness has recorded, if there is a witness.
@@ -67,6 +69,7 @@ impl ViewState {
             in_flight: BTreeSet::new(),
             unsafe_changes: 0,
             epoch,
+            inherited_epoch: None,
             parity,
             survives_host: false,
             witness: witness.then_some(Electorate::Nobody),
@@ -142,6 +145,7 @@ impl ViewState {
         let instances = |entries: &[ViewMember]| entries.iter().map(|it| it.instance).collect();
         let (members, old_members) = (instances(&last.members), instances(&last.old_members));
         self.view.inherit(members, old_members);
+        self.inherited_epoch = Some(last.id.epoch);
         self.view
             .inherit_voters([&last.members, &last.old_members].map(|it| instances(&voters(it))));
         // The previous leader wrote to the witness before it added its first member.
@@ -158,6 +162,7 @@ impl ViewState {
     pub(super) fn reset(&mut self) {
         self.view.reset_view();
         self.instances.clear();
+        self.inherited_epoch = None;
     }
 
     /// Requests that a member be added to the view.

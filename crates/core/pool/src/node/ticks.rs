@@ -15,7 +15,7 @@ use super::{
     list::{NodeEntry, NodeList},
 };
 use crate::{
-    health::predecessors::Predecessors,
+    health::{exits::Exits, predecessors::Predecessors},
     leadership::{
         lease::ServingLease,
         step_down::{StepDown, Termination},
@@ -43,6 +43,7 @@ pub(crate) struct Ticker {
     pub(crate) members: Arc<Members>,
     pub(crate) membership: Arc<Membership>,
     pub(crate) predecessors: Predecessors,
+    pub(crate) exits: Exits,
     pub(crate) actions: Arc<Actions>,
     pub(crate) termination: Arc<Termination>,
 }
@@ -95,6 +96,7 @@ impl Ticker {
             last.predecessors_checked = last.tick;
             self.predecessors.check(last.resumed);
         }
+        self.exits.check();
         self.membership.renew_lease();
         self.membership.update_hosts();
         self.membership.propagate();

@@ -10,7 +10,7 @@ use parking_lot::MutexGuard;
 
 use super::{
     hosts::{Outcome, eventually, kill_host, metric, report, send},
-    stage::{begin, fail_over, instances, pause, until, until_healthy},
+    stage::{begin, fail_over, instances, pause, until_healthy},
 };
 use crate::{
     draw::{chance, one_of},
@@ -92,12 +92,13 @@ pub(super) async fn drain(world: Arc<World>) -> Outcome {
     for node in &leaving {
         node.term.cancel();
     }
-    until(|| leaving.iter().all(|node| !node.process.is_alive())).await;
+    // The host dies in the millisecond in which the last of them exits.
+    while leaving.iter().any(|node| node.process.is_alive()) && now() - began < DRAIN_MILLIS {
+        pause(1, 2).await;
+    }
     if now() - began >= DRAIN_MILLIS {
         return Err("nodes reached their drain timeout with unflushed chunks".into());
     }
-    // Until a view without them is stored, they count against the quorum like a second dead host.
-    pause(300, 400).await;
     end_without(&world, 'a').await
 }
 

@@ -354,6 +354,11 @@ impl<'a> Writer<'a> {
         value.unwrap_or_default()
     }
 
+    /// Returns the byte with which the next call of [`Self::expect`] fills its value.
+    pub(super) fn next_byte(&self) -> u8 {
+        self.changes + 1
+    }
+
     fn expect_value(&mut self, name: &str, value: Option<Bytes>) {
         if self.objects.insert(name.into(), value.clone()).flatten() != value {
             self.origin().expected.push_back((name.into(), value));

@@ -34,15 +34,10 @@ async fn decide(job: &Job) -> Outcome {
     for backlog in report(&job.world).await?.write_back {
         let bucket = &backlog.bucket;
         if backlog.lost_objects == 0 && backlog.failure.is_none() {
-            // A leader that fails while its first members join causes an empty restart within the
-            // parity. Any other report is false, and fails the last flush.
-            let is_expected =
-                job.world.faults != Faults::Within || *job.world.witness.saw_empty_restart.lock();
-            if backlog.has_unnamed_loss && is_expected {
+            // Within the fault tolerance the report is false, and fails the last flush.
+            if backlog.has_unnamed_loss && job.world.faults != Faults::Within {
                 let whole = format!("{bucket}/");
-                if job.world.faults != Faults::Within {
-                    job.state().decisions.push((now(), whole.clone()));
-                }
+                job.state().decisions.push((now(), whole.clone()));
                 let leader = job.leader().await?;
                 let reply = leader
                     .backlog(&whole.into(), BacklogRequest::SkipLost)

@@ -42,8 +42,6 @@ pub(crate) enum Event {
     Lost,
     /// The unflushed writes of the key, or of a prefix that ends with `/`, need not arrive.
     GivenUp,
-    /// A leader has taken over.
-    NewLeader,
 }
 
 /// One attempt to write. Without an acknowledgement it may take effect at any later time, or never.
@@ -159,16 +157,8 @@ impl Ledger {
                 ));
             }
         }
-        // A new leader does not know at once which keys are being written through.
-        let spans_failover = |write: &Write| {
-            events.iter().any(|(at, _, event)| {
-                *event == Event::NewLeader && (write.began..=write.latest_effect()).contains(at)
-            })
-        };
         let is_exclusive = |write: &&Write| {
-            matches!(write.effect, Effect::Create(_))
-                && write.is_promised_before(Millis::MAX)
-                && !spans_failover(write)
+            matches!(write.effect, Effect::Create(_)) && write.is_promised_before(Millis::MAX)
         };
         for (key, writes) in &self.writes {
             if writes.iter().filter(is_exclusive).count() > 1 {
@@ -187,7 +177,7 @@ impl Ledger {
     ) -> Result<(), String> {
         let before = origin.flushed(key);
         let claimed = match event {
-            Event::Read(..) | Event::Lost | Event::NewLeader => return Ok(()),
+            Event::Read(..) | Event::Lost => return Ok(()),
             Event::WrittenThrough => return self.check_arrived(origin, key, at),
             Event::GivenUp => {
                 for (key, writes) in self

@@ -72,7 +72,7 @@ fn add_reports(job: &Job, ledger: &mut Ledger, reports: &[(Millis, Report)]) -> 
                 }
                 ledger.record(*at, in_ledger(key), Event::GivenUp);
             }
-            Report::NewLeader if is_within => ledger.record(*at, "", Event::NewLeader),
+            Report::NewLeader if is_within => {}
             // It cannot know of the last writes if all of their records are gone.
             Report::NewLeader => {
                 for bucket in job.plan.buckets {

@@ -56,6 +56,11 @@ fn commands() -> impl Strategy<Value = ControlCommand> {
             .prop_map(|(key, ranges)| ControlCommand::Warm { key, ranges }),
         (keys(), any::<u64>().prop_map(BacklogRequest::Admit))
             .prop_map(|(key, request)| ControlCommand::Backlog { key, request }),
+        (keys(), any::<(u64, Option<(u64, u64)>)>()).prop_map(|(key, (id, since))| {
+            let since = since.map(|(epoch, counter)| Version { epoch, counter });
+            let request = BacklogRequest::Hold { id, since };
+            ControlCommand::Backlog { key, request }
+        }),
         keys().prop_map(|key| ControlCommand::Revalidate { key }),
         any::<(u64, u64, u32, bool)>().prop_map(|(holder, number, count, is_last)| {
             ControlCommand::Lease(Box::new(Renewal {

@@ -351,6 +351,17 @@ impl Queue {
             .is_some_and(|entry| entry.state != State::Abandoned)
     }
 
+    /// Returns whether an object has had an entry after `version`, unless such entries are forgotten.
+    pub(crate) fn has_entry_since(&self, owner: &[u8], version: Version) -> Option<bool> {
+        let removed = self.outcomes.range(version..).map(|(_, entry)| entry);
+        let mut entries = removed.chain(self.latest(owner));
+        if entries.any(|entry| entry.key.owner == owner && entry.key.version > version) {
+            return Some(true);
+        }
+        let has_older = self.outcomes.range(..version).next().is_some();
+        (has_older || self.outcomes.len() < MAX_OUTCOMES).then_some(false)
+    }
+
     /// Returns the ETag that the origin gave the entry with `version`, if that is still known.
     pub(crate) fn published_etag(&self, version: Version) -> Option<String> {
         match &self.recent(version)?.state {
@@ -414,6 +425,22 @@ mod tests {
     fn due(queue: &Queue) -> Vec<u64> {
         let due = queue.entries().filter(|it| queue.may_publish(&it.key));
         due.map(|it| it.key.sequence).collect()
+    }
+
+    #[test]
+    fn entry_is_found_after_its_flush_until_it_is_forgotten() {
+        let since = Version::default();
+        let mut queue = Queue::recover("b", None, vec![key("b/lock", 1, 0)], Instant::now());
+        assert_eq!(queue.has_entry_since(b"b/lock", since), Some(true));
+        queue.remove(&[Entry::new(key("b/lock", 1, 0))]);
+        assert_eq!(queue.has_entry_since(b"b/lock", since), Some(true));
+        assert_eq!(queue.has_entry_since(b"b/other", since), Some(false));
+        for sequence in (2..).take(MAX_OUTCOMES) {
+            queue.remove(&[Entry::new(key("b/other", sequence, 0))]);
+        }
+        assert_eq!(queue.has_entry_since(b"b/lock", since), None);
+        let recent = key("", 100, 0).version;
+        assert_eq!(queue.has_entry_since(b"b/lock", recent), Some(false));
     }
 
     #[test]
