@@ -90,6 +90,9 @@ impl Record {
     /// The first character of a validator by which separately fetched ranges can be combined.
     pub const STRONG: char = 'R';
 
+    /// The same for a validator that has more than the ETag, which then follows a space.
+    pub const STRONG_REVISED: char = 'V';
+
     /// Returns the record of an object that was [declared](FetchRequest::Declare).
     pub fn supplied(id: Version, size: u64, page_bytes: u64, origin: u64) -> Self {
         Self {
@@ -107,14 +110,20 @@ impl Record {
         match (self.origin, self.validator.as_deref()) {
             (None, _) => PageSource::Cache,
             (_, Some(SUPPLIED)) => PageSource::Readers,
-            (_, Some(validator)) if validator.starts_with(Self::STRONG) => PageSource::OriginRanges,
+            (_, Some(validator)) if validator.starts_with([Self::STRONG, Self::STRONG_REVISED]) => {
+                PageSource::OriginRanges
+            }
             _ => PageSource::OriginInOnePass,
         }
     }
 
     /// Returns the origin's ETag without quotes, if it identifies the bytes.
     pub fn strong_etag(&self) -> Option<&str> {
-        let etag = self.validator.as_deref()?.strip_prefix(Self::STRONG)?;
+        let validator = self.validator.as_deref()?;
+        let etag = match validator.strip_prefix(Self::STRONG_REVISED) {
+            Some(revised) => revised.split_once(' ')?.1,
+            None => validator.strip_prefix(Self::STRONG)?,
+        };
         Some(etag.trim_matches('"'))
     }
 

@@ -3,7 +3,7 @@
 
 use std::borrow::Cow;
 
-use infinicache_origin::{ListedObject, ObjectInfo};
+use infinicache_origin::{ListedObject, ObjectInfo, dated_etag, is_placeholder_etag};
 use infinicache_wire::{
     Attributes,
     attributes::{ETAG, LAST_MODIFIED},
@@ -20,10 +20,15 @@ pub(crate) fn of_object(info: &ObjectInfo, record: &Record) -> Attributes {
     // The S3 gateway converts these, like an origin's own, to a form that its clients accept.
     let etag = match (&info.etag, info.last_modified) {
         (Some(etag), _) => quoted(etag),
-        (None, Some(seconds)) => format!("\"t{seconds:x}.{size:x}\"").into(),
+        (None, Some(seconds)) => dated_etag(seconds, *size).into(),
         (None, None) => format!("\"v{:x}.{:x}\"", id.epoch, id.counter).into(),
     };
-    let time = info.last_modified.map(|it| it.to_string());
+    // The gateway dates a placeholder. If the time is only the origin's clock, no download could keep its ETag.
+    let is_unreliable = info.revision.is_recent && is_placeholder_etag(&etag);
+    let time = match info.last_modified {
+        Some(seconds) if !is_unreliable => Some(seconds.to_string()),
+        _ => None,
+    };
     let standard = [
         (ETAG, Some(&*etag)),
         (LAST_MODIFIED, time.as_deref()),

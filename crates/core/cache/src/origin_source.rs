@@ -4,6 +4,7 @@ pub(crate) mod busy_keys;
 pub(crate) mod listing;
 mod outage;
 pub(crate) mod spans;
+pub(crate) mod validator;
 
 use std::{
     ops::Range,
@@ -33,20 +34,15 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tracing::warn;
 use twox_hash::XxHash3_64;
 
+pub(crate) use self::validator::{etag, validator_of_etag};
 use self::{
     busy_keys::{BusyKeys, Change},
     spans::Spans,
 };
-use crate::{keys::page_key::MAX_VALIDATOR_LEN, origin_attributes};
+use crate::{metadata::origin_record::OriginRecord, origin_attributes};
 
 /// The maximum number of keys that are looked up at one origin or wait for their turn.
 const MAX_PENDING: usize = 20_000;
-
-/// The first character of a validator: an ETag by which ranges can be combined, another ETag, or
-/// the time of the last change. Only the first kind identifies the bytes.
-const STRONG: char = Record::STRONG;
-const WEAK: char = 'E';
-const DATE: char = 'D';
 
 /// The body of a response.
 pub(crate) type OriginBody = BoxStream<'static, Result<Bytes, FetchError>>;
@@ -126,47 +122,9 @@ pub(crate) fn too_many_requests() -> PageError {
     PageError::Unavailable("too many requests to the origin are pending".into())
 }
 
-fn validator(info: &ObjectInfo) -> Option<String> {
-    let validator = match (&info.etag, info.access) {
-        (Some(etag), Access::Ranges) => format!("{STRONG}{etag}"),
-        (Some(etag), Access::Sequential) => format!("{WEAK}{etag}"),
-        (None, _) => format!("{DATE}{}", info.last_modified?),
-    };
-    (validator.len() <= MAX_VALIDATOR_LEN).then_some(validator)
-}
-
-/// Returns the validator of the version to which an origin that accepts writes has given `etag`.
-pub(crate) fn validator_of_etag(etag: &str) -> Option<String> {
-    let mut info = ObjectInfo {
-        etag: (!etag.is_empty()).then(|| etag.to_owned()),
-        ..ObjectInfo::default()
-    };
-    if info.strong_etag().is_some() {
-        info.access = Access::Ranges;
-    }
-    validator(&info)
-}
-
-/// Returns the ETag of `record` as its origin sends it.
-pub(crate) fn etag(record: &Record) -> Option<&str> {
-    record.validator.as_deref()?.strip_prefix([STRONG, WEAK])
-}
-
-/// The inverse of [`validator`].
-fn info(record: &Record) -> Option<ObjectInfo> {
-    let validator = record.validator.as_deref()?;
-    let info = ObjectInfo {
-        size: Some(record.size),
-        etag: etag(record).map(str::to_owned),
-        last_modified: validator.strip_prefix(DATE).and_then(|it| it.parse().ok()),
-        ..ObjectInfo::default()
-    };
-    Some(info)
-}
-
 /// Returns the attributes that the validator of `record` implies, for a head of an older leader.
 pub(crate) fn implied_attributes(record: &Record) -> Attributes {
-    origin_attributes::of_object(&info(record).unwrap_or_default(), record)
+    origin_attributes::of_object(&validator::decode(record).unwrap_or_default(), record)
 }
 
 impl OriginSource {
@@ -261,14 +219,16 @@ impl OriginSource {
 
     /// Checks whether `known` is still the current version of the object `name`, or describes that
     /// version. Downloads `first_bytes` of a new one, or all of it if nothing else gives its size.
-    /// `known` also says whether the caller has the version's metadata.
     pub(crate) async fn look_up(
         &self,
         name: &[u8],
-        known: Option<(&Record, bool)>,
+        known: Option<&OriginRecord>,
         first_bytes: Option<u64>,
     ) -> Result<Answer, PageError> {
-        let known = known.and_then(|(record, has_metadata)| Some((info(record)?, has_metadata)));
+        let known = known.and_then(|record| {
+            let has_metadata = record.state().attributes.is_some();
+            Some((validator::known_version(record)?, has_metadata))
+        });
         match self.ask(name, known, first_bytes).await {
             Err(OriginError::NotFound) => Ok(Answer::NotFound),
             answer => answer.map_err(|error| self.failed(error)),
@@ -280,7 +240,8 @@ impl OriginSource {
     async fn seems_unchanged(&self, name: &[u8], record: &Record) -> Result<bool, PageError> {
         match self.0.origin.revalidate(name, &ObjectInfo::default()).await {
             Ok(Revalidation::Changed(info)) => {
-                Ok(validator(&info).is_none() && info.size.is_none_or(|it| it == record.size))
+                Ok(validator::encode(&info).is_none()
+                    && info.size.is_none_or(|it| it == record.size))
             }
             Ok(Revalidation::Unchanged) => Ok(true),
             Err(OriginError::NotFound) => Ok(false),
@@ -292,11 +253,11 @@ impl OriginSource {
     pub(crate) async fn confirms(
         &self,
         name: &[u8],
-        record: &Record,
+        record: &OriginRecord,
         has_attributes: impl FnOnce(ObjectInfo) -> bool,
     ) -> Result<bool, PageError> {
-        let Some(known) = info(record) else {
-            return self.seems_unchanged(name, record).await;
+        let Some(known) = validator::known_version(record) else {
+            return self.seems_unchanged(name, &record.record).await;
         };
         match self.compare(name, known, true).await {
             Ok((is_current, info)) => Ok(is_current && info.is_none_or(has_attributes)),
@@ -313,7 +274,7 @@ impl OriginSource {
         known: ObjectInfo,
         has_metadata: bool,
     ) -> Result<(bool, Option<ObjectInfo>), OriginError> {
-        // A 304 has no metadata, and a store's object can get other metadata under the same ETag.
+        // A revalidation returns no metadata, and a store's object can get other metadata under the same ETag.
         let (is_store, mut described) = (self.0.origin.is_store(), None);
         if is_store || !has_metadata {
             let info = self.0.origin.stat(name).await?;
@@ -369,14 +330,14 @@ impl OriginSource {
         let failed = move |error| FetchError::Page(source.failed(error));
         Ok(Answer::Found(Found {
             size: info.size,
-            validator: validator(&info),
+            validator: validator::encode(&info),
             body: body.map(|it| it.map_err(failed).boxed()),
             is_whole: info.access == Access::Sequential,
             info,
         }))
     }
 
-    /// Requests a range of `record`, or all of it. Unless the record [is strong](is_strong), the
+    /// Requests a range of `record`, or all of it. Unless its source has ranges, the
     /// body may belong to another version.
     pub(crate) fn read(
         &self,
@@ -390,7 +351,7 @@ impl OriginSource {
         let needs_range = range.as_ref().is_some_and(|it| *it != (0..record.size));
         let request = ReadRequest {
             range: range.unwrap_or(0..u64::MAX),
-            expected: info(record).filter(|_| is_checked),
+            expected: validator::decode(record).filter(|_| is_checked),
             priority: match intent {
                 Intent::ReadAhead | Intent::Speculate => Priority::ReadAhead,
                 Intent::Read | Intent::Peek | Intent::Bypass => Priority::Demand,

@@ -3,6 +3,7 @@
 mod extra;
 
 use std::{
+    collections::BTreeMap,
     num::NonZero,
     path::{Path, PathBuf},
     sync::Arc,
@@ -319,6 +320,16 @@ impl Policies {
         self.look_up(key, |policy, origin| {
             Some((origin?.clone(), &Database::key(key)[policy.prefix.len()..]))
         })
+    }
+
+    /// Returns the [failure](Origin::failure) of each origin that has one, by the pattern of its keys.
+    pub fn origin_failures(&self) -> BTreeMap<String, String> {
+        let table = self.table();
+        let failures = table.iter().filter_map(|(policy, source)| {
+            let failure = source.as_ref()?.origin().failure()?;
+            Some((format!("{}*", policy.prefix), failure.to_string()))
+        });
+        failures.collect()
     }
 
     /// Returns the hashes of all origins.

@@ -1,7 +1,7 @@
 //! Streams one version of an object, across any number of responses.
 //!
-//! After a broken connection, an object with a strong ETag continues at the next byte. Any other is
-//! requested again from its start, and continues only if the bytes so far are the same.
+//! After a broken connection, an object whose version is certain continues at the next byte. Any other
+//! is requested again from its start, and continues only if the bytes so far are the same.
 
 use std::{
     fmt,
@@ -144,7 +144,7 @@ impl Transfer {
                 Access::Ranges => range.start..range.end.min(size),
                 Access::Sequential => 0..size,
             },
-            digest: info.strong_etag().is_none().then(XxHash3_64::new),
+            digest: (!info.identifies_bytes()).then(XxHash3_64::new),
             info,
             response: Incoming::new(opened),
             attempts,

@@ -16,7 +16,7 @@ use tracing::debug;
 use crate::{
     error::OriginError,
     health::Health,
-    limiter::{Limiter, MAX_PAUSE, Slot},
+    limiter::{Limiter, MAX_PAUSE, Slot, THROTTLE_TIMEOUT},
     metrics::OriginMetrics,
     object::Priority,
     quirks::Quirks,
@@ -51,6 +51,17 @@ pub(crate) enum Kind {
     Directory,
 }
 
+impl Kind {
+    /// Returns whether this crate makes the ETags, so that they are known to follow the bytes.
+    pub(crate) fn has_own_etags(self) -> bool {
+        matches!(self, Self::Hub | Self::Directory)
+    }
+}
+
+/// Marks a 503 to a request that continues a download or a listing, if its document shows that it is no outage.
+#[derive(Clone, Copy)]
+pub(crate) struct SlowDown;
+
 /// The state that the requests to one origin share.
 #[derive(Debug)]
 pub(crate) struct Client {
@@ -69,6 +80,8 @@ pub(crate) struct Client {
     pub(crate) health: Health,
     /// The time of the last timeout or throttled request, or the end of its pause.
     pub(crate) overloaded_until: Mutex<Option<Instant>>,
+    /// The same for throttled requests alone.
+    pub(crate) throttled_until: Mutex<Option<Instant>>,
     /// The memory for bodies that wait for their MD5.
     pub(crate) held_bytes: tokio::sync::Semaphore,
 }
@@ -84,6 +97,8 @@ pub(crate) struct Attempts {
     is_resuming: bool,
     /// A limit below the usual number of retries.
     pub(crate) max_retries: u32,
+    /// True if a server error is returned as a response, because the caller then sends another request.
+    pub(crate) has_fallback: bool,
 }
 
 impl Attempts {
@@ -96,6 +111,7 @@ impl Attempts {
             silences: 0,
             is_resuming: false,
             max_retries: RETRIES,
+            has_fallback: false,
         }
     }
 
@@ -132,6 +148,7 @@ impl Client {
             gave_up: Mutex::default(),
             health: Health::default(),
             overloaded_until: Mutex::default(),
+            throttled_until: Mutex::default(),
             held_bytes: tokio::sync::Semaphore::new(MAX_HELD_BYTES),
         }
     }
@@ -184,8 +201,10 @@ impl Client {
                     let (status, headers) = (head.status, head.headers);
                     if self.pause_if_asked(status, &headers, attempts)? {
                         continue;
-                    } else if !is_temporary(status) {
-                        slot.record_response();
+                    } else if !is_temporary(status) || attempts.has_fallback {
+                        if !is_temporary(status) {
+                            slot.record_response();
+                        }
                         return Ok(Reply {
                             status,
                             headers,
@@ -195,6 +214,15 @@ impl Client {
                             metrics: self.metrics.clone(),
                             is_silent: false,
                         });
+                    }
+                    // Giving up would waste the pages that the caller already has.
+                    if head.extensions.get::<SlowDown>().is_some()
+                        && clock::now() < since + THROTTLE_TIMEOUT
+                    {
+                        drop(slot);
+                        time::sleep(delay(attempts.pauses)).await;
+                        attempts.pauses += 1;
+                        continue;
                     }
                     OriginError::Unavailable(status.to_string())
                 }
@@ -318,6 +346,10 @@ impl Client {
 
     fn slow_down(&self, pause: Duration) {
         self.record_overload(pause);
+        {
+            let mut until = self.throttled_until.lock();
+            *until = (*until).max(Some(clock::now() + pause.min(MAX_PAUSE)));
+        }
         self.limiter.slow_down(pause);
         self.metadata_limiter.slow_down(pause);
     }

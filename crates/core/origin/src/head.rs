@@ -14,14 +14,20 @@ use hyper::{
     },
 };
 use infinicache_host::clock;
+use twox_hash::XxHash3_64;
 
 use crate::{
+    client::Kind,
     error::OriginError,
     object::{Access, ObjectInfo},
+    version::Revision,
 };
 
 /// Longer headers are ignored.
 const MAX_HEADER_LEN: usize = 256;
+
+/// The headers in which S3, Google Cloud Storage and Azure name a version.
+const VERSION_IDS: [&str; 3] = ["x-amz-version-id", "x-goog-generation", "x-ms-version-id"];
 
 /// The headers of a store's object that are kept under their own names.
 const STORED: [&str; 16] = [
@@ -56,12 +62,14 @@ pub(crate) struct Head {
 }
 
 impl Head {
-    /// Parses a response. Unless `decodes` is set, the encoded bytes are the object.
+    /// Parses a response from an origin of this `kind`.
     pub(crate) fn parse(
         status: StatusCode,
         headers: &HeaderMap,
-        decodes: bool,
+        kind: Kind,
     ) -> Result<Self, OriginError> {
+        // In a store, the encoded bytes are the object.
+        let decodes = matches!(kind, Kind::Web | Kind::Hub);
         let is_gzip = decodes && is_gzip(headers)?;
         let length = text(headers, CONTENT_LENGTH).and_then(|it| it.parse::<u64>().ok());
         let length = length.filter(|_| !headers.contains_key(TRANSFER_ENCODING));
@@ -72,14 +80,22 @@ impl Head {
             .unzip();
         let is_whole = !is_partial || total.is_some_and(|it| part == Some(0..it));
         let etag = text(headers, ETAG).filter(|it| !it.is_empty() && *it != "\"\"");
+        let now = date(headers, DATE).unwrap_or_else(clock::unix_seconds);
+        // The `Date` may lag by a second. A time further ahead is fixed, like one in the past.
+        let is_recent = |modified: u64| (now..=now + 1).contains(&modified);
         // As the only validator, a date could hide a second change within the same second.
-        let is_settled = |modified: &u64| date(headers, DATE).is_none_or(|now| now > *modified);
+        let last_modified =
+            date(headers, LAST_MODIFIED).filter(|time| etag.is_some() || !is_recent(*time));
         let owned = |name| text(headers, name).map(str::to_owned);
         let mut info = ObjectInfo {
             size: if is_partial { total } else { length }.filter(|_| !is_gzip),
             etag: etag.map(str::to_owned),
-            last_modified: date(headers, LAST_MODIFIED)
-                .filter(|it| etag.is_some() || is_settled(it)),
+            last_modified,
+            revision: Revision {
+                time: last_modified,
+                is_recent: last_modified.is_some_and(is_recent),
+                id: version_id(headers),
+            },
             content_type: owned(CONTENT_TYPE),
             content_encoding: owned(CONTENT_ENCODING).filter(|_| !decodes),
             headers: if decodes {
@@ -89,9 +105,12 @@ impl Head {
             },
             access: Access::Sequential,
         };
+        if kind.has_own_etags() {
+            info.revision = Revision::default();
+        }
         let announced = text(headers, ACCEPT_RANGES).filter(|it| it.eq_ignore_ascii_case("bytes"));
         let has_ranges = is_partial || announced.is_some();
-        if has_ranges && info.size.is_some() && info.strong_etag().is_some() {
+        if has_ranges && info.size.is_some() && info.identifies_bytes() {
             info.access = Access::Ranges;
         }
         Ok(Self {
@@ -101,6 +120,13 @@ impl Head {
             is_gzip,
         })
     }
+}
+
+/// Returns a hash of the ID that a store has given the version.
+fn version_id(headers: &HeaderMap) -> Option<u64> {
+    let id = VERSION_IDS.iter().find_map(|name| headers.get(*name))?;
+    // S3 gives this ID to every version while versioning is suspended.
+    (id != "null" && !id.is_empty()).then(|| XxHash3_64::oneshot(id.as_bytes()))
 }
 
 /// Returns the headers that a store keeps with an object, by their names in S3. User metadata is
@@ -186,9 +212,11 @@ pub fn check_response_headers(bytes: &[u8]) {
     let lines = bytes.split(|it| *it == b'\n').take(100);
     let headers: HeaderMap = lines.filter_map(header).collect();
     let _ = retry_after(&headers);
+    let revision = Revision::parse(&String::from_utf8_lossy(bytes));
+    assert_eq!(Revision::parse(&revision.to_string()), revision);
     for status in [StatusCode::OK, StatusCode::PARTIAL_CONTENT] {
-        for decodes in [false, true] {
-            let Ok(Head { info, part, .. }) = Head::parse(status, &headers, decodes) else {
+        for kind in [Kind::Store, Kind::Web] {
+            let Ok(Head { info, part, .. }) = Head::parse(status, &headers, kind) else {
                 continue;
             };
             if let Some(part) = part {

@@ -1,15 +1,26 @@
-//! Tracks since when the requests to an origin have failed.
+//! Tracks since when the requests to an origin have failed, and why.
 
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+
+use crate::error::OriginError;
 
 /// Failures for longer than this are an outage. Retries hide shorter ones.
 const MAX_BLIP: Duration = Duration::from_secs(1);
 
 /// The failures since an origin's last usable response.
 #[derive(Debug, Default)]
-pub(crate) struct Health(Mutex<Option<Failures>>);
+pub(crate) struct Health {
+    failures: Mutex<Option<Failures>>,
+    operations: Mutex<Operations>,
+}
+
+#[derive(Debug, Default)]
+struct Operations {
+    has_succeeded: bool,
+    failure: Option<OriginError>,
+}
 
 #[derive(Clone, Copy, Debug)]
 struct Failures {
@@ -20,19 +31,43 @@ struct Failures {
 
 impl Health {
     pub(crate) fn record_response(&self) {
-        *self.0.lock() = None;
+        *self.failures.lock() = None;
     }
 
     /// Records that the origin is unusable from `since` to `until`.
     pub(crate) fn record_failure(&self, since: Instant, until: Instant) {
-        let mut failures = self.0.lock();
+        let mut failures = self.failures.lock();
         let failures = failures.get_or_insert(Failures { since, until });
         failures.until = failures.until.max(until);
     }
 
+    /// Records the end of an operation, after all its retries.
+    pub(crate) fn record_operation(&self, error: Option<&OriginError>) {
+        let mut operations = self.operations.lock();
+        operations.failure = match error {
+            None => {
+                operations.has_succeeded = true;
+                None
+            }
+            Some(OriginError::NotFound | OriginError::Changed | OriginError::Throttled(_)) => None,
+            // These may concern only one key. S3 denies a missing one to those who may not list.
+            Some(OriginError::Denied(_) | OriginError::InvalidResponse(_))
+                if operations.has_succeeded =>
+            {
+                None
+            }
+            Some(error) => Some(error.clone()),
+        };
+    }
+
+    /// See [`Origin::failure`](crate::Origin::failure).
+    pub(crate) fn failure(&self) -> Option<OriginError> {
+        self.operations.lock().failure.clone()
+    }
+
     /// See [`Origin::down_until`](crate::Origin::down_until).
     pub(crate) fn down_until(&self) -> Option<Instant> {
-        let failures = (*self.0.lock())?;
+        let failures = (*self.failures.lock())?;
         (failures.until - failures.since > MAX_BLIP).then_some(failures.until)
     }
 }

@@ -8,6 +8,7 @@
 //!
 //! - `config`, `options`, `template`, `hub_name`, `hosts`: what an operator configures;
 //! - `object`, `listing`, `write`, `error`, `metrics`: what callers pass and get;
+//! - `version`: what tells the versions of an object apart;
 //! - `origins`, `origin`, `origin_listing`, `origin_write`, `upload`: the operations;
 //! - `upload_checksum`, `upload_error`: what protects an upload, and what became of it;
 //! - `listing_cache`: answers listings from earlier ones;
@@ -74,6 +75,7 @@ mod template;
 mod upload;
 mod upload_checksum;
 mod upload_error;
+mod version;
 mod web;
 mod web_client;
 mod web_request;
@@ -105,6 +107,7 @@ pub use crate::{
     upload::{CopySource, Publication, completion_document},
     upload_checksum::{ContentMd5, multipart_etag},
     upload_error::UploadError,
+    version::{Revision, dated_etag, is_placeholder_etag},
     web_client::{WebClient, WebResponse},
     web_request::{RedirectFilter, WebRequest},
     write::{UploadBody, WriteError},

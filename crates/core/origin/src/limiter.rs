@@ -25,7 +25,7 @@ const MAX_UNREAD: Duration = Duration::from_secs(2);
 pub(crate) const MAX_PAUSE: Duration = Duration::from_secs(60);
 
 /// How long an origin may answer only with pauses before requests stop waiting.
-const THROTTLE_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const THROTTLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How often a waiting request checks the conditions above.
 const TICK: Duration = Duration::from_millis(500);

@@ -11,6 +11,7 @@ use crate::{
     head::Head,
     object::{Access, ObjectInfo, Priority, Revalidation},
     source::Request,
+    version::Revision,
 };
 
 /// A response that contains the first byte that was asked for.
@@ -53,24 +54,50 @@ pub(crate) async fn revalidate(
     name: &str,
     known: &ObjectInfo,
 ) -> Result<Revalidation, OriginError> {
+    let is_web = client.kind == Kind::Web;
+    if is_web && head_confirms(client, name, known).await? {
+        return Ok(Revalidation::Unchanged);
+    }
+    // A web server would evaluate a condition by the ETag alone, or find an earlier time unmodified.
     let request = Request {
         name: name.to_owned(),
-        if_none_match: known.etag.clone(),
-        if_modified_since: known.last_modified.filter(|_| known.etag.is_none()),
+        if_none_match: known.etag.clone().filter(|_| !is_web),
         ..Request::default()
     };
-    let is_conditional = known.etag.is_some() || known.last_modified.is_some();
+    let is_conditional = request.if_none_match.is_some();
     let Some(info) = probe(client, request, &mut Attempts::new(Priority::Metadata)).await? else {
         return is_conditional
             .then_some(Revalidation::Unchanged)
             .ok_or_else(|| OriginError::from_status(StatusCode::NOT_MODIFIED));
     };
-    // Some servers ignore conditions.
     Ok(if info.is_version(known) {
         Revalidation::Unchanged
     } else {
         Revalidation::Changed(info)
     })
+}
+
+/// Returns whether a `HEAD` shows that `known` is current. Only a `GET` can show the opposite, because
+/// servers refuse `HEAD`, or answer it with other headers.
+async fn head_confirms(
+    client: &Client,
+    name: &str,
+    known: &ObjectInfo,
+) -> Result<bool, OriginError> {
+    if known.etag.is_none() && known.revision.is_empty() {
+        return Ok(false);
+    }
+    let request = Request {
+        name: name.to_owned(),
+        is_head: true,
+        ..Request::default()
+    };
+    let mut attempts = Attempts::new(Priority::Metadata);
+    attempts.has_fallback = true;
+    let reply = client.send(&request, &mut attempts).await?;
+    Ok(parse(client, &reply).is_ok_and(|Head { info, .. }| {
+        info.is_version(known) && info.revision.is_empty() == known.revision.is_empty()
+    }))
 }
 
 /// Gets the metadata with a `GET` of the first byte. Returns `None` for a 304.
@@ -120,7 +147,7 @@ pub(crate) async fn open(
     loop {
         let reply = client.send(&request, attempts).await?;
         let status = reply.status;
-        if status == StatusCode::PRECONDITION_FAILED && client.kind != Kind::Web {
+        if status == StatusCode::PRECONDITION_FAILED && client.kind.has_own_etags() {
             // Processes on different hosts may each have their own copy of a directory.
             if client.kind == Kind::Directory {
                 client.quirks.record_mismatch(name, false);
@@ -136,7 +163,7 @@ pub(crate) async fn open(
             }
             continue;
         } else if is_refusal(status) && request.if_match.take().is_some() {
-            // The ETag of the response is checked anyway.
+            // Some servers do not match their own ETags. The version of the response is checked anyway.
             if_match_failed = true;
             continue;
         } else if is_refusal(status) && request.range.take().is_some() {
@@ -160,8 +187,8 @@ pub(crate) async fn open(
         if let Some(expected) = expected {
             if sizes_differ(&head.info, expected) {
                 return Err(OriginError::Changed);
-            } else if head.info.etag != expected.etag {
-                other_etags.push(head.info.etag);
+            } else if !head.info.is_version(expected) {
+                other_etags.push((head.info.etag, head.info.revision));
                 check_mismatches(client, name, &other_etags)?;
                 request.is_recheck = true;
                 continue;
@@ -174,11 +201,11 @@ pub(crate) async fn open(
     }
 }
 
-/// Fails once the responses with other ETags show that the expected version is gone.
+/// Fails once the responses with other ETags or revisions show that the expected version is gone.
 fn check_mismatches(
     client: &Client,
     name: &str,
-    etags: &[Option<String>],
+    etags: &[(Option<String>, Revision)],
 ) -> Result<(), OriginError> {
     if client.kind == Kind::Web {
         if etags.len() < client.quirks.mismatch_limit() {
@@ -211,8 +238,7 @@ fn parse(client: &Client, reply: &Reply) -> Result<Head, OriginError> {
     if !is_success(reply.status) {
         return Err(OriginError::from_status(reply.status));
     }
-    let decodes = matches!(client.kind, Kind::Web | Kind::Hub);
-    Head::parse(reply.status, &reply.headers, decodes)
+    Head::parse(reply.status, &reply.headers, client.kind)
 }
 
 fn with_trusted_access(client: &Client, name: &str, mut info: ObjectInfo) -> ObjectInfo {

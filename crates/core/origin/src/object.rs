@@ -2,6 +2,8 @@
 
 use std::ops::Range;
 
+use crate::version::{self, Revision};
+
 /// The metadata of one version of an object. Apart from `headers`, each string has at most 256
 /// bytes of ASCII.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -12,6 +14,9 @@ pub struct ObjectInfo {
     pub etag: Option<String>,
     /// The time of the last change, in Unix seconds.
     pub last_modified: Option<u64>,
+    /// What tells this version from others with the same ETag. It is empty for a directory and a hub,
+    /// whose ETags this crate makes.
+    pub revision: Revision,
     /// The media type.
     pub content_type: Option<String>,
     /// The `Content-Encoding` with which an object store holds the bytes, which are not decoded.
@@ -25,18 +30,29 @@ pub struct ObjectInfo {
 }
 
 impl ObjectInfo {
-    /// Returns whether the ETag, or else the date, shows that this is the `known` version.
+    /// Returns whether all that the origin says shows that this is the `known` version.
     pub fn is_version(&self, known: &Self) -> bool {
-        let has_same_date =
-            known.last_modified.is_some() && self.last_modified == known.last_modified;
         // Some servers quote the ETag in the reply to a write, but not in that to a read.
         let [own, other] = [self, known].map(|info| Some(info.etag.as_ref()?.trim_matches('"')));
+        let is_named = own.is_some() || !(self.revision.is_empty() || known.revision.is_empty());
         own == other
-            && (known.etag.is_some() || has_same_date)
+            && is_named
             && self.size.zip(known.size).is_none_or(|(a, b)| a == b)
+            && self.revision.continues(known.revision, known.has_hash())
     }
 
-    /// Returns the ETag if it identifies the exact bytes.
+    /// Returns whether the ETag is strong, and looks as if it were computed from the bytes.
+    pub fn has_hash(&self) -> bool {
+        self.strong_etag()
+            .is_some_and(|etag| version::is_hash(etag, self.size))
+    }
+
+    /// Returns whether two responses that describe this version are known to have the same bytes.
+    pub(crate) fn identifies_bytes(&self) -> bool {
+        self.strong_etag().is_some() && (!self.revision.is_ambiguous() || self.has_hash())
+    }
+
+    /// Returns the ETag unless it is weak.
     pub fn strong_etag(&self) -> Option<&str> {
         let etag = self.etag.as_deref();
         etag.filter(|it| !it.starts_with("W/") && !it.starts_with("w/"))
@@ -48,8 +64,8 @@ impl ObjectInfo {
 pub enum Access {
     /// In any ranges, concurrently. The object has a size and a strong ETag.
     Ranges,
-    /// Only in one pass from its first byte. Do not combine the bytes of two passes, unless both
-    /// have the same [strong ETag](ObjectInfo::strong_etag).
+    /// Only in one pass from its first byte. Do not combine the bytes of two passes without
+    /// comparing them.
     #[default]
     Sequential,
 }
@@ -73,7 +89,7 @@ pub enum Priority {
 pub struct ReadRequest {
     /// The bytes to read. The part beyond the object is ignored, so `N..u64::MAX` reads to the end.
     pub range: Range<u64>,
-    /// The version to read, or `None` for the current one. Only its size and ETag are used.
+    /// The version to read, or `None` for the current one. Only its size, ETag and revision count.
     /// Without a strong ETag nothing can be proven to match, so the read fails as changed.
     pub expected: Option<ObjectInfo>,
     /// The priority.

@@ -26,6 +26,9 @@ use crate::{
     web::WebServer,
 };
 
+/// How long after a throttled request the failure of an operation is attributed to throttling.
+const THROTTLING_MEMORY: Duration = Duration::from_secs(3);
+
 /// A client for one origin, with its own connections and limits.
 ///
 /// A `key` is the text that replaces `{key}` in the template. One that is not UTF-8, or would leave
@@ -137,6 +140,17 @@ impl Origin {
         (until > since).then(|| until.saturating_duration_since(clock::now()))
     }
 
+    /// Returns whether the origin has just answered 429 or 503, or has asked for a pause that has not ended.
+    pub fn is_throttling(&self) -> bool {
+        let until = *self.client.throttled_until.lock();
+        until.is_some_and(|until| clock::now() < until + THROTTLING_MEMORY)
+    }
+
+    /// Returns the error of the last read or listing, if that suggests a wrong setting or an outage.
+    pub fn failure(&self) -> Option<OriginError> {
+        self.client.health.failure()
+    }
+
     /// Starts reading an object. A well-behaved origin gets one request, so there is no need to
     /// call [`stat`](Self::stat) first. An empty range gives an empty [`Download::Range`].
     ///
@@ -159,8 +173,8 @@ impl Origin {
         self.record(negotiate::stat(&self.client, &self.name(key)?).await)
     }
 
-    /// Checks with one conditional request whether `known` is still the current version. It uses
-    /// the ETag, which may be weak, or else the time of the last change.
+    /// Checks whether `known` is still the [current version](ObjectInfo::is_version). If it is, a
+    /// well-behaved origin gets one request, and sends no body.
     ///
     /// # Errors
     ///
@@ -223,6 +237,7 @@ impl Origin {
     }
 
     pub(crate) fn record<T>(&self, result: Result<T, OriginError>) -> Result<T, OriginError> {
+        self.client.health.record_operation(result.as_ref().err());
         result.inspect_err(|error| self.client.metrics.record_error(error))
     }
 }

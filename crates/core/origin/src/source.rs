@@ -73,8 +73,6 @@ pub struct Request {
     pub if_match: Option<String>,
     /// The `If-None-Match` header.
     pub if_none_match: Option<String>,
-    /// The `If-Modified-Since` header, in Unix seconds.
-    pub if_modified_since: Option<u64>,
     /// Whether the request is for a known version, so that an earlier redirect may be reused.
     pub(crate) is_versioned: bool,
     /// Whether the previous response had another version. The connection is then not kept, so

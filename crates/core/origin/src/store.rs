@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use url::Url;
 
 use crate::{
+    client::SlowDown,
     config::OriginSettings,
     error::OriginError,
     http::HttpPool,
@@ -24,7 +25,7 @@ use crate::{
     s3::S3Bucket,
     secrets::SecretFile,
     signer::{Signed, Signer, build},
-    source::{Request, Response, Source},
+    source::{ByteStream, Request, Response, Source},
     xml::error_code,
 };
 
@@ -165,9 +166,13 @@ impl Store {
                 ("start-after", after.as_deref().unwrap_or_default()),
                 ("continuation-token", token.unwrap_or_default()),
             ];
-            return self
+            let response = self
                 .list_s3(&bucket, query, parameters.to_vec(), None)
-                .await;
+                .await?;
+            if token.is_none() && after.is_none() {
+                return Ok(response);
+            }
+            return mark_slow_down(response).await;
         }
         let signed = Signed::default();
         let mut options = PaginatedListOptions {
@@ -245,7 +250,11 @@ impl Source for Store {
             return Err(OriginError::NotFound);
         }
         match response.status().as_u16() {
-            301 | 307 | 400 | 404 if !request.is_head => Err(read_error(response).await?),
+            301 | 307 | 400 | 404 if !request.is_head => {
+                let status = response.status();
+                Err(explain(status, &read_document(response.body_mut()).await?))
+            }
+            503 if request.is_versioned => mark_slow_down(response).await,
             _ => {
                 let bytes = HeaderValue::from_static("bytes");
                 response.headers_mut().insert(ACCEPT_RANGES, bytes);
@@ -255,15 +264,26 @@ impl Source for Store {
     }
 }
 
-async fn read_error(response: Response) -> Result<OriginError, OriginError> {
-    let (status, mut body) = (response.status(), response.into_body());
+/// Marks `response` if it is a [`SlowDown`]. The body of any 503 is consumed.
+async fn mark_slow_down(mut response: Response) -> Result<Response, OriginError> {
+    if response.status() == StatusCode::SERVICE_UNAVAILABLE {
+        let document = read_document(response.body_mut()).await?;
+        // MinIO's codes have a suffix.
+        if error_code(&document).is_some_and(|code| code.starts_with("SlowDown")) {
+            response.extensions_mut().insert(SlowDown);
+        }
+    }
+    Ok(response)
+}
+
+async fn read_document(body: &mut ByteStream) -> Result<Vec<u8>, OriginError> {
     let mut document = Vec::new();
     while document.len() < ERROR_DOCUMENT
         && let Some(piece) = body.try_next().await?
     {
         document.extend_from_slice(&piece);
     }
-    Ok(explain(status, &document))
+    Ok(document)
 }
 
 /// Returns the error that an error document describes.

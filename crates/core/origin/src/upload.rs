@@ -25,6 +25,7 @@ use crate::{
     source::Request,
     upload_checksum::ContentMd5,
     upload_error::{UploadError, check},
+    version::is_placeholder_etag,
     write::UploadBody,
     xml,
 };
@@ -83,7 +84,8 @@ impl Origin {
     }
 
     /// Like [`stat`](Self::stat), but spends no second request on telling a missing bucket from a
-    /// missing object. The write that follows does that.
+    /// missing object. The write that follows does that. A placeholder is not returned as an ETag, because
+    /// it would pass for any version.
     ///
     /// # Errors
     ///
@@ -97,14 +99,16 @@ impl Origin {
         };
         let mut attempts = Attempts::new(Priority::Metadata);
         let reply = self.record(self.client.send(&request, &mut attempts).await)?;
-        match reply.status {
-            StatusCode::OK => Ok(Head::parse(reply.status, &reply.headers, false)?.info),
-            StatusCode::NOT_FOUND => Err(OriginError::NotFound),
+        let mut info = match reply.status {
+            StatusCode::OK => Head::parse(reply.status, &reply.headers, self.client.kind)?.info,
+            StatusCode::NOT_FOUND => return Err(OriginError::NotFound),
             _ => {
                 drop(reply);
-                self.stat(key).await
+                self.stat(key).await?
             }
-        }
+        };
+        info.etag.take_if(|etag| is_placeholder_etag(etag));
+        Ok(info)
     }
 
     /// Starts a multipart upload of an object with `headers`, and returns its ID.
@@ -188,7 +192,8 @@ impl Origin {
         let _ = self.send(key, &request, stream::empty().boxed()).await;
     }
 
-    /// Changes `key` if `condition` holds. Returns its new ETag, which is empty after a delete.
+    /// Changes `key` if `condition` holds. Returns its new ETag, which is empty after a delete
+    /// or if the origin has none.
     ///
     /// # Errors
     ///
@@ -237,6 +242,15 @@ impl Origin {
         match publication {
             Publication::Delete => Ok(String::new()),
             Publication::Copy(..) => etag_of_copy(&response),
+            // Not every server has ETags. A page from something in front of it has a body.
+            Publication::Put(..) if response.body().is_empty() => {
+                Ok(etag(&response).unwrap_or_default())
+            }
+            Publication::Complete(..)
+                if response.body().contains("</CompleteMultipartUploadResult>") =>
+            {
+                Ok(etag(&response).unwrap_or_default())
+            }
             _ => etag(&response),
         }
     }

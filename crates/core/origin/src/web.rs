@@ -7,15 +7,13 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
-    time::{Duration, Instant, UNIX_EPOCH},
+    time::{Duration, Instant},
 };
 
 use async_trait::async_trait;
 use hyper::{
     HeaderMap, Method, StatusCode,
-    header::{
-        ACCEPT_ENCODING, CONNECTION, IF_MATCH, IF_MODIFIED_SINCE, IF_NONE_MATCH, LOCATION, RANGE,
-    },
+    header::{ACCEPT_ENCODING, CONNECTION, IF_MATCH, LOCATION, RANGE},
 };
 use infinicache_host::clock;
 use parking_lot::Mutex;
@@ -46,9 +44,6 @@ const MAX_LINKS: usize = 1024;
 
 /// How long a link is used before its server checks the credentials again.
 const LINK_TTL: Duration = Duration::from_secs(300);
-
-/// The last second that an HTTP date can express.
-const MAX_DATE: u64 = 253_402_300_799;
 
 pub(crate) struct WebServer {
     pool: HttpPool,
@@ -156,9 +151,6 @@ impl WebServer {
 
     async fn send_to(&self, target: &Target, request: &Request) -> Result<Response, OriginError> {
         let range = request.range_header();
-        let since = request.if_modified_since.map(|seconds| {
-            httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(seconds.min(MAX_DATE)))
-        });
         let method = if request.is_head {
             Method::HEAD
         } else {
@@ -171,8 +163,6 @@ impl WebServer {
             (ACCEPT_ENCODING, Some("identity")),
             (RANGE, range.as_deref()),
             (IF_MATCH, request.if_match.as_deref()),
-            (IF_NONE_MATCH, request.if_none_match.as_deref()),
-            (IF_MODIFIED_SINCE, since.as_deref()),
             (CONNECTION, request.is_recheck.then_some("close")),
         ] {
             if let Some(value) = value {

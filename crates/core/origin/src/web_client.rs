@@ -96,7 +96,7 @@ impl WebClient {
         };
         let reply = self.client.send(&request, &mut attempts).await;
         let reply = reply.inspect_err(|error| self.client.metrics.record_error(error))?;
-        let head = Head::parse(reply.status, &reply.headers, true)?;
+        let head = Head::parse(reply.status, &reply.headers, Kind::Hub)?;
         let link = prepared.link.lock().take();
         Ok(WebResponse {
             gunzip: head.is_gzip.then(Gunzip::new),

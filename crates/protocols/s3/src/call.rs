@@ -8,7 +8,10 @@ use http::request::Parts;
 use infinicache_engine::Pool;
 use infinicache_host::clock;
 use infinicache_http::{ByteStream, Object, Store};
-use infinicache_wire::listing::{ListEntry, ListPage, ListRequest};
+use infinicache_wire::{
+    attributes::ETAG,
+    listing::{ListEntry, ListPage, ListRequest},
+};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::{
@@ -154,12 +157,13 @@ impl Services {
             .corrections(&self.objects, bucket.has_md5_etags, &subjects)
             .await?;
         for (entry, etag) in page.entries.iter_mut().zip(etags) {
+            let attributes = entry.attributes.as_ref();
             if let Some(etag) = etag {
-                entry.attributes = Some(metadata::with_etag(
-                    entry.attributes.as_ref(),
-                    entry.version,
-                    &etag,
-                ));
+                entry.attributes = Some(metadata::with_etag(attributes, entry.version, &etag));
+            } else if attributes.is_some_and(|all| all.get(ETAG).is_none())
+                && let Some(etag) = metadata::etag_of_untagged(attributes, entry.size)
+            {
+                entry.attributes = Some(metadata::with_first(&[(ETAG, &etag)], attributes));
             }
         }
         Ok(page)

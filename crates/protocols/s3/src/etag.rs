@@ -4,6 +4,8 @@
 //! An origin's ETag of another form is therefore replaced by a hash of it, called opaque. The cache
 //! keeps the origin's own, because origins evaluate conditions on that.
 
+use infinicache_http::etag_matches;
+use infinicache_origin::{ObjectInfo, dated_etag, is_placeholder_etag};
 use infinicache_wire::{Attributes, Version, attributes::ETAG};
 use md5::{Digest, Md5};
 
@@ -12,6 +14,9 @@ const OPAQUE_START: &str = "00000000";
 
 /// The attribute that has the stored ETag once another has replaced it.
 pub(crate) const STORED: &str = "stored-etag";
+
+/// The attribute that has the ETag by which listings name a version, if that is another than its own.
+pub(crate) const LISTED: &str = "listed-etag";
 
 /// Returns the MD5 that `etag` looks like.
 pub(crate) fn to_md5(etag: &str) -> Option<u128> {
@@ -50,6 +55,27 @@ pub(crate) fn shown(stored: &str) -> String {
     } else {
         opaque(stored)
     }
+}
+
+/// Returns the ETag that clients see instead of `stored`, if that is a placeholder. It would let them
+/// combine the ranges of two versions, or keep an old one.
+pub(crate) fn of_placeholder(stored: &str, modified: u64) -> Option<String> {
+    is_placeholder_etag(stored).then(|| opaque(&format!("{} {modified}", stored.trim_matches('"'))))
+}
+
+/// Returns the origin's ETag of the version `info`, if `list` has one of those that stand in for it.
+pub(crate) fn at_origin<'a>(list: &str, info: &'a ObjectInfo) -> Option<&'a str> {
+    let own = info.etag.as_deref()?;
+    let modified = info.last_modified;
+    let of_untagged = modified.zip(info.size);
+    let mut shown = [
+        Some(opaque(own)),
+        modified.and_then(|modified| of_placeholder(own, modified)),
+        of_untagged.map(|(modified, size)| opaque(&dated_etag(modified, size))),
+    ]
+    .into_iter()
+    .flatten();
+    shown.any(|etag| etag_matches(list, &etag)).then_some(own)
 }
 
 /// Returns a value's ETag as it is stored. A value that a Redis client has written has none, so it

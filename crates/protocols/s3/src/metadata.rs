@@ -2,6 +2,7 @@
 
 use http::HeaderMap;
 use infinicache_http::{Conditions, etag_matches};
+use infinicache_origin::dated_etag;
 use infinicache_wire::{
     Attributes, Version,
     attributes::{ETAG, LAST_MODIFIED},
@@ -150,10 +151,23 @@ pub(crate) fn with_first(first: &[(&str, &str)], attributes: Option<&Attributes>
 
 /// Returns the ETag that clients see of a value.
 pub(crate) fn etag(attributes: Option<&Attributes>, version: Version) -> String {
-    match attributes.and_then(|it| it.get(ETAG)) {
-        Some(stored) => etag::shown(stored),
-        None => etag::stored(attributes, version),
-    }
+    let get = |name| attributes?.get(name);
+    let Some(own) = get(ETAG) else {
+        return etag::stored(attributes, version);
+    };
+    let dated = origin_time(attributes)
+        .and_then(|modified| etag::of_placeholder(get(etag::STORED).unwrap_or(own), modified));
+    dated.unwrap_or_else(|| etag::shown(own))
+}
+
+/// Returns the ETag of an object that its origin lists without one.
+pub(crate) fn etag_of_untagged(attributes: Option<&Attributes>, size: u64) -> Option<String> {
+    Some(etag::opaque(&dated_etag(origin_time(attributes)?, size)))
+}
+
+/// Returns the time that an object has at its origin, in Unix seconds.
+pub(crate) fn origin_time(attributes: Option<&Attributes>) -> Option<u64> {
+    attributes?.get(LAST_MODIFIED)?.parse().ok()
 }
 
 /// Returns `attributes` with `etag` in the place of the stored one.
@@ -167,7 +181,7 @@ pub(crate) fn with_etag(
 }
 
 /// Returns the ETag with which to evaluate `conditions`. A client may know a version by its stored
-/// ETag, from an older gateway, or by its opaque one, from when the MD5 was not known.
+/// ETag, from an older gateway, by its opaque one, from when the MD5 was not known, or from a listing.
 pub(crate) fn compared_etag(
     attributes: Option<&Attributes>,
     version: Version,
@@ -179,7 +193,8 @@ pub(crate) fn compared_etag(
         return etag;
     };
     let stored = etag::stored(attributes, version);
-    let mut others = [etag::opaque(&stored), stored].into_iter();
+    let listed = attributes.and_then(|all| Some(all.get(etag::LISTED)?.to_owned()));
+    let mut others = [etag::opaque(&stored), stored].into_iter().chain(listed);
     others.find(|it| etag_matches(list, it)).unwrap_or(etag)
 }
 
@@ -190,8 +205,7 @@ pub(crate) fn storage_class(attributes: Option<&Attributes>) -> &str {
 
 /// Returns when a value was written, in Unix seconds.
 pub(crate) fn modified(attributes: Option<&Attributes>, version: Version) -> u64 {
-    let stored = attributes.and_then(|it| it.get(LAST_MODIFIED)?.parse().ok());
-    stored.unwrap_or(version.counter / 1_000_000)
+    origin_time(attributes).unwrap_or(version.counter / 1_000_000)
 }
 
 #[cfg(test)]

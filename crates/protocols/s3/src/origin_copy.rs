@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use infinicache_http::Object;
-use infinicache_origin::{CopySource, UploadError};
+use infinicache_origin::{CopySource, UploadError, is_placeholder_etag};
 use infinicache_wire::{
     Attributes,
     copied_from::{COPIED_FROM, CopiedRange},
@@ -23,7 +23,7 @@ use crate::{
     multipart::{at_origin, upload::MAX_PARTS},
     operations::copy_source::{self, Source},
     origin_key::OriginKey,
-    origin_retries::with_retries,
+    origin_retries::{despite_throttling, with_retries},
     payload::digest::MAX_UPLOAD_BYTES,
     response::Outcome,
     through::{COPY_HEADERS, Through},
@@ -169,7 +169,8 @@ pub(crate) async fn noted_version(
     until_flushed(call, &key).await?;
     let found = call.services.objects.find(&key.stored_key, 0..0).await?;
     let is_noted = |object: &Object| {
-        object.located().version == note.version || origin_etag(object) == note.etag
+        object.located().version == note.version
+            || origin_etag(object) == note.etag && !is_placeholder_etag(&note.etag)
     };
     Ok(found.filter(is_noted).map(|object| CopySource {
         key: key.name,
@@ -197,7 +198,9 @@ pub(crate) async fn part(
             .await
             .map_err(explain)
     };
-    with_retries(copy).boxed().await
+    despite_throttling(target, || with_retries(copy))
+        .boxed()
+        .await
 }
 
 /// Copies an object above the 5 GiB that S3 copies with one request.
@@ -219,7 +222,7 @@ async fn in_parts(
             headers.add(name, call.header(name).unwrap_or_default());
         }
     }
-    let id = &at_origin::create(target, &headers).await?;
+    let id = &despite_throttling(target, || at_origin::create(target, &headers)).await?;
     let completed = at_origin::abort_unless_completed(target.clone(), id.clone());
     let size = object.located().size;
     let part_bytes = PART_BYTES.max(size.div_ceil(MAX_PARTS.into()));
@@ -234,7 +237,8 @@ async fn in_parts(
         .try_collect()
         .boxed()
         .await?;
-    let etag = at_origin::complete(call, target, id, &parts).await?;
+    let complete = || at_origin::complete(call, target, id, &parts).boxed();
+    let etag = despite_throttling(target, complete).await?;
     let _ = completed.send(());
     Ok(Stored::at_origin(etag, http::HeaderMap::new()).into_outcome("CopyObjectResult"))
 }

@@ -11,7 +11,7 @@ use futures_util::{
 };
 use http::{HeaderMap, Method, Response};
 use hyper::body::Frame;
-use infinicache_host::{backoff::Backoff, random};
+use infinicache_host::{backoff::Backoff, clock, random};
 use infinicache_origin::{ForwardRequest, xml};
 use tokio::time;
 
@@ -26,6 +26,11 @@ const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_s
 
 /// Few, because clients repeat their own requests too.
 const MAX_RETRIES: u32 = 2;
+
+const THROTTLED_RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
+
+/// How long one request of a copy may be throttled. S3 can take minutes to scale.
+const MAX_THROTTLED: Duration = Duration::from_mins(15);
 
 /// The size up to which a body is kept for a second attempt. 1,024 writers hold 256 MiB at most.
 const MAX_REPEATED_BYTES: u64 = 256 << 10;
@@ -86,4 +91,27 @@ pub(crate) async fn with_retries<T, F: Future<Output = Result<T>>>(
         time::sleep(RETRY.jittered(failures, random::u32().unwrap_or(0))).await;
     }
     request().await
+}
+
+/// Repeats `request` while the origin of `key` throttles it. This is for a request whose failure would make the
+/// client repeat much more, and whose response keeps the client waiting.
+pub(crate) async fn despite_throttling<T, F: Future<Output = Result<T>>>(
+    key: &OriginKey,
+    request: impl Fn() -> F,
+) -> Result<T> {
+    let deadline = clock::now() + MAX_THROTTLED;
+    // A copy can report `SlowDown` with the status 200, which does not slow down the origin's client.
+    let is_throttled = |error: &S3Error| {
+        error.code == S3Error::SLOW_DOWN.code
+            || matches!(error.status().as_u16(), 429 | 503) && key.origin.is_throttling()
+    };
+    let mut pauses = 0;
+    loop {
+        match request().await {
+            Err(error) if is_throttled(&error) && clock::now() < deadline => {}
+            result => return result,
+        }
+        time::sleep(THROTTLED_RETRY.jittered(pauses, random::u32().unwrap_or(0))).await;
+        pauses += 1;
+    }
 }

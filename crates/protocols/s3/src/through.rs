@@ -448,12 +448,12 @@ impl Through {
             let Some((list, key)) = list.filter(|it| etag::has_opaque(it)).zip(key) else {
                 continue;
             };
-            let current = match self.key.origin.stat(key).await {
-                Err(OriginError::NotFound) => None,
-                info => info?.etag,
+            let info = match self.key.origin.stat(key).await {
+                Err(OriginError::NotFound) => continue,
+                info => info?,
             };
-            if let Some(current) = current.filter(|it| etag_matches(list, &etag::opaque(it))) {
-                set(&mut self.request.headers, name, &current);
+            if let Some(current) = etag::at_origin(list, &info) {
+                set(&mut self.request.headers, name, current);
             }
         }
         Ok(())

@@ -95,6 +95,10 @@ impl Keyspace {
         }
         if agrees(entry, record.record.size, attributes.as_ref()) {
             entry.version = record.record.id;
+            // Some stores list no ETags, although their objects have them.
+            if object.etag.is_none() {
+                entry.attributes = attributes.as_ref().and_then(Attributes::summary);
+            }
             if let Some(listable) = Listable::new(&self.cache, &record) {
                 listable.compare(object, began);
             }

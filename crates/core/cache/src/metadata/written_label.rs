@@ -2,13 +2,14 @@
 //!
 //! ```text
 //! origin-etag   the origin's ETag
-//! record        back or through | record ID | origin ID | expiry in Unix milliseconds | may be pinned
+//! record        back or through | record ID | origin ID | expiry in Unix milliseconds | may be pinned | revision
 //! ```
 //!
 //! Release 523de487 writes and reads the same label without `record`, so either release takes over the
 //! other's objects.
 
 use bytes::Bytes;
+use infinicache_origin::Revision;
 use infinicache_wire::{
     Attributes, Version, attributes::ETAG, pages::Record, write_back::ORIGIN_ETAG,
 };
@@ -18,7 +19,11 @@ use super::{
     origin_record::OriginRecord,
     written::{WritePath, Written},
 };
-use crate::{origin_attributes, origin_source, policies::Policies};
+use crate::{
+    origin_attributes,
+    origin_source::{self, validator},
+    policies::Policies,
+};
 
 const RECORD: &str = "record";
 
@@ -33,11 +38,12 @@ pub(crate) fn head_attributes(origin: &OriginRecord) -> Option<Attributes> {
         WritePath::Through => "through",
     };
     let fields = format!(
-        "{path} {} {} {} {}",
+        "{path} {} {} {} {} {}",
         origin.record.id,
         origin.record.origin?,
         state.expires_at.unwrap_or(u64::MAX),
-        written.owner.may_pin()
+        written.owner.may_pin(),
+        validator::decode(&origin.record)?.revision
     );
     let etag = origin_source::etag(&origin.record)?;
     let own = [(RECORD, &*fields), (ORIGIN_ETAG, etag)];
@@ -53,6 +59,7 @@ pub(crate) struct WrittenLabel<'a> {
     origin: Option<u64>,
     expires_at: Option<u64>,
     may_pin: bool,
+    revision: Revision,
 }
 
 impl<'a> WrittenLabel<'a> {
@@ -69,6 +76,7 @@ impl<'a> WrittenLabel<'a> {
             origin: next().parse().ok(),
             expires_at: next().parse().ok(),
             may_pin: next().parse().unwrap_or(true),
+            revision: Revision::parse(next()),
         })
     }
 
@@ -88,7 +96,10 @@ impl<'a> WrittenLabel<'a> {
             size,
             page_bytes: paged.map_or(policies.page_bytes(), |record| record.page_bytes),
             origin: self.origin.or(Some(source.id())),
-            validator: Some(origin_source::validator_of_etag(self.origin_etag)?),
+            validator: Some(validator::validator_of_write(
+                self.origin_etag,
+                self.revision,
+            )?),
         };
         let (path, hidden) = if self.is_back {
             let etag = self.attributes.get(ETAG).unwrap_or(self.origin_etag);
@@ -154,7 +165,8 @@ mod tests {
             metadata in 3_900..4_080usize,
         ) {
             let id = Version { epoch, counter };
-            let validator = origin_source::validator_of_etag("\"b\"");
+            let revision = Revision { time: Some(epoch), is_recent: is_back, id: may_pin.then_some(source) };
+            let validator = validator::validator_of_write("\"b\"", revision);
             let record = Record { id, size: 1, page_bytes: 1 << 10, origin: Some(source), validator };
             let path = if is_back { WritePath::Back("a".into()) } else { WritePath::Through };
             let written = Written::new(Bytes::new(), 1, path, Vec::new());
@@ -166,6 +178,7 @@ mod tests {
             let label = WrittenLabel::decode(&stored, HEAD).unwrap();
             prop_assert_eq!((label.id, label.origin, label.expires_at), (id, Some(source), Some(expires_at)));
             prop_assert_eq!((label.is_back, label.may_pin, label.origin_etag), (is_back, may_pin, "\"b\""));
+            prop_assert_eq!(label.revision, revision);
         }
     }
 }

@@ -53,7 +53,7 @@ impl Lookup<'_> {
             (download::is_repeatable(it) && !is_busy || is_complete())
                 && metadata.catalog.has_bytes(it)
         });
-        let known = renewable.map(|it| (&it.record, it.state().attributes.is_some()));
+        let known = renewable.map(Arc::as_ref);
         let first_bytes = if is_busy {
             Some(u64::MAX)
         } else {

@@ -205,7 +205,7 @@ async fn is_current(cache: &Cache, record: &OriginRecord) -> Result<bool, PageEr
     let pending = source.begin_lookup();
     let _pending = pending.ok_or_else(origin_source::too_many_requests)?;
     let has_attributes = |info| lookup::attributes(&source, record, &info) == attributes;
-    let confirmed = source.confirms(name, &record.record, has_attributes).await;
+    let confirmed = source.confirms(name, record, has_attributes).await;
     let is_current = confirmed.inspect_err(|_| _ = metrics.errors.inc())?;
     if is_current {
         metrics.revalidations.inc();

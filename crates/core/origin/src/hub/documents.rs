@@ -2,7 +2,7 @@
 
 use hyper::{HeaderMap, StatusCode};
 
-use crate::{error::OriginError, head::Head, json::Json, listing::ListedObject};
+use crate::{client::Kind, error::OriginError, head::Head, json::Json, listing::ListedObject};
 
 /// The header with the size of a file, in a redirect to a download host.
 pub(super) const LINKED_SIZE: &str = "x-linked-size";
@@ -21,7 +21,7 @@ impl ResolvedFile {
     /// Parses the response to a `HEAD`, which is a redirect for a large file.
     pub(super) fn parse(status: StatusCode, headers: &HeaderMap) -> Result<Self, OriginError> {
         let header = |name: &str| headers.get(name)?.to_str().ok();
-        let own = Head::parse(status, headers, true)?.info;
+        let own = Head::parse(status, headers, Kind::Hub)?.info;
         let own = Some(&own).filter(|_| status.is_success());
         let hash = header("x-linked-etag").or_else(|| own?.etag.as_deref());
         let etag = hash.and_then(|it| etag_of(it.trim_start_matches("W/").trim_matches('"')));

@@ -23,6 +23,7 @@ use super::{
     tree::HubTree,
 };
 use crate::{
+    client::Kind,
     config::OriginSettings,
     error::OriginError,
     head::Head,
@@ -134,7 +135,7 @@ impl HubFiles {
         };
         let mut response = self.server.download(&download, file.size).await?;
         if response.status().is_success() {
-            let sent = Head::parse(response.status(), response.headers(), true)?.info;
+            let sent = Head::parse(response.status(), response.headers(), Kind::Hub)?.info;
             if sent.size.zip(file.size).is_some_and(|(a, b)| a != b) {
                 let text = "the download has another size than the hub states";
                 return Err(OriginError::InvalidResponse(text.into()));

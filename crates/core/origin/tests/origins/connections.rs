@@ -134,7 +134,10 @@ impl Server {
                 None => ranged(&request, ETAG),
             };
             let response = String::from_utf8(response).unwrap();
-            let response = response.replace("connection: close\r\n", "");
+            let mut response = response.replace("connection: close\r\n", "");
+            if request.starts_with("head ") {
+                response.truncate(response.find("\r\n\r\n")? + 4);
+            }
             io.write_all(response.as_bytes()).await.ok()?;
             io.flush().await.ok()?;
         }

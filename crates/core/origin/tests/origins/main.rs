@@ -218,8 +218,8 @@ async fn only_the_same_version_is_resumed_and_errors_differ() {
 async fn stat_and_revalidation_work_without_head() {
     let server = serve(|n, it| match n {
         0 if it.starts_with("head") => reply(405, "", b""),
-        1 if it.contains("bytes=0-0") => ranged(it, ETAG),
-        2 if it.contains("if-none-match: \"1\"") => reply(304, "", b""),
+        2 if it.starts_with("head") => reply(500, "", b""),
+        1 | 3 if it.contains("bytes=0-0") => ranged(it, ETAG),
         _ => reply(400, "", b""),
     });
     let origin = open(&format!("http://{}/{{key}}", server.await));
@@ -229,6 +229,56 @@ async fn stat_and_revalidation_work_without_head() {
         origin.revalidate(b"a", &info).await,
         Ok(Revalidation::Unchanged)
     );
+}
+
+#[tokio::test]
+async fn web_server_cannot_hide_a_change_behind_its_etag() {
+    const BEFORE: &str = "last-modified: Mon, 06 Jan 2020 00:00:00 GMT\r\n";
+    const AFTER: &str = "last-modified: Sun, 05 Jan 2020 00:00:00 GMT\r\n";
+    for etag in [ETAG, "etag: W/\"1\"\r\n", ""] {
+        let time = Arc::new(std::sync::Mutex::new(BEFORE));
+        let current = time.clone();
+        let server = serve(move |_, request| {
+            if request.contains("if-none-match") || request.contains("if-modified-since") {
+                return reply(304, "", b"");
+            }
+            ranged(request, &format!("{etag}{}", current.lock().unwrap()))
+        });
+        let origin = open(&format!("http://{}/{{key}}", server.await));
+        let known = origin.stat(b"a").await.unwrap();
+        assert_eq!(
+            origin.revalidate(b"a", &known).await,
+            Ok(Revalidation::Unchanged)
+        );
+        *time.lock().unwrap() = AFTER;
+        let result = origin.revalidate(b"a", &known).await;
+        assert!(
+            matches!(result, Ok(Revalidation::Changed(_))),
+            "{etag}: {result:?}"
+        );
+        let request = ReadRequest {
+            range: 2..4,
+            expected: Some(known),
+            ..ReadRequest::default()
+        };
+        assert_eq!(
+            origin.read(b"a", request).await.err(),
+            Some(OriginError::Changed)
+        );
+    }
+}
+
+#[tokio::test]
+async fn page_outlasts_more_slow_downs_than_there_are_retries() {
+    let endpoint = serve(|number, request| match number {
+        0..7 => reply(503, "", b"<Error><Code>SlowDown</Code></Error>"),
+        _ => ranged(request, ETAG),
+    })
+    .await;
+    let settings =
+        format!("origin-endpoint=http://{endpoint} origin-region=a origin-anonymous=true");
+    let origin = open(&format!("s3://bucket/{{key}} {settings}"));
+    assert_eq!(read(&origin, 2..4, Some("\"1\"")).await.unwrap(), b"23");
 }
 
 #[tokio::test]

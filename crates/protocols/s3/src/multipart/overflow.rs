@@ -21,7 +21,7 @@ use crate::{
     metadata::Metadata,
     origin_copy,
     origin_key::OriginKey,
-    origin_retries::with_retries,
+    origin_retries::{despite_throttling, with_retries},
     payload::digest::{Content, Digests},
     staging::Staging,
     write::Stored,
@@ -186,7 +186,8 @@ impl Overflow {
                 .upload_part(name, &self.id, number, part.size, bytes)
                 .await?)
         };
-        Ok((number, with_retries(send).boxed().await?))
+        let sending = despite_throttling(&self.key, || with_retries(send));
+        Ok((number, sending.boxed().await?))
     }
 
     pub(super) async fn abort(&self) {

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use bytes::Bytes;
 use http::{HeaderValue, Method, StatusCode, header};
 use infinicache_engine::ReadRetry;
 use infinicache_host::clock;
@@ -9,7 +10,7 @@ use infinicache_http::{
     Body, ByteRange, Conditions, Object, Precondition, ReadFailure, Response, content_range,
     etag_matches, http_date,
 };
-use infinicache_wire::s3_direct::WILL_READ;
+use infinicache_wire::{listing::ListRequest, s3_direct::WILL_READ};
 
 use super::origin_checksum;
 use crate::{
@@ -87,30 +88,77 @@ pub(crate) async fn find(
     expected: Range<u64>,
     conditions: &Conditions<'_>,
 ) -> Result<Object> {
-    let mut object = services.find(bucket, key, expected.clone()).await?;
-    if let (Some(located), Some(wanted)) =
-        (object.as_ref().map(Object::located), conditions.if_match)
-        && located
-            .record
-            .as_ref()
-            .is_some_and(|it| it.source().is_external())
-        && !etag_matches(
+    let missing = || S3Error::NO_SUCH_KEY.with_detail("Key", key);
+    let object = services.find(bucket, key, expected.clone()).await?;
+    let object = object.ok_or_else(missing)?;
+    let record = object.located().record.as_ref();
+    let is_external = record.is_some_and(|record| record.source().is_external());
+    let Some(wanted) = conditions.if_match.filter(|_| is_external) else {
+        return Ok(object);
+    };
+    let has_wanted_etag = |object: &Object| {
+        let located = object.located();
+        etag_matches(
             wanted,
             &metadata::etag(located.attributes.as_ref(), located.version),
         )
-    {
-        let permit = bucket.permit().await?;
-        Box::pin(
-            services
-                .objects
-                .leader()
-                .revalidate(&bucket.stored_key(key)),
-        )
-        .await?;
-        drop(permit);
-        object = services.find(bucket, key, expected).await?;
+    };
+    if has_wanted_etag(&object) {
+        return Ok(object);
     }
-    object.ok_or_else(|| S3Error::NO_SUCH_KEY.with_detail("Key", key))
+    let located = object.located();
+    let untagged = metadata::etag_of_untagged(located.attributes.as_ref(), located.size);
+    if let Some(listed) = untagged.filter(|listed| etag_matches(wanted, listed)) {
+        return Ok(with_listed_etag(object, &listed));
+    }
+    let permit = bucket.permit().await?;
+    let stored_key = bucket.stored_key(key);
+    Box::pin(services.objects.leader().revalidate(&stored_key)).await?;
+    drop(permit);
+    let object = services.find(bucket, key, expected).await?;
+    let object = object.ok_or_else(missing)?;
+    if has_wanted_etag(&object) {
+        return Ok(object);
+    }
+    Ok(
+        match Box::pin(listed_etag(services, bucket, stored_key, &object)).await {
+            Some(listed) => with_listed_etag(object, &listed),
+            None => object,
+        },
+    )
+}
+
+/// Returns the ETag that a store's listings give `object`. With some stores it is not the object's own.
+async fn listed_etag(
+    services: &Services,
+    bucket: &Bucket,
+    stored_key: Bytes,
+    object: &Object,
+) -> Option<String> {
+    if !services.buckets.origin(&stored_key)?.origin.is_store() {
+        return None;
+    }
+    let request = ListRequest {
+        prefix: stored_key,
+        limit: 1,
+        ..ListRequest::default()
+    };
+    // The credentials need not allow listings.
+    let entry = services.list(bucket, &request).await.ok()?.entries.pop()?;
+    let located = object.located();
+    let listed = entry.attributes.as_ref();
+    let times =
+        metadata::origin_time(listed).zip(metadata::origin_time(located.attributes.as_ref()));
+    let is_same = entry.key == request.prefix
+        && entry.size == located.size
+        && times.is_none_or(|(listed, own)| listed == own);
+    is_same.then(|| metadata::etag(listed, entry.version))
+}
+
+fn with_listed_etag(object: Object, listed: &str) -> Object {
+    let own = object.located().attributes.as_ref();
+    let attributes = metadata::with_first(&[(etag::LISTED, listed)], own);
+    object.with_attributes(attributes)
 }
 
 /// Returns the response without its body, and the bytes that the body has.

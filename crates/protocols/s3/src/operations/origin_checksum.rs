@@ -2,7 +2,7 @@
 
 use futures_util::FutureExt;
 use http::Method;
-use infinicache_http::Object;
+use infinicache_http::{Object, http_date};
 
 use crate::{
     call::Call,
@@ -32,12 +32,18 @@ pub(crate) async fn add(call: &Call, object: Object) -> Object {
     let etag = etag::stored(attributes, located.version);
     // The same bytes can be written again with another algorithm.
     let modified = metadata::modified(attributes, located.version);
-    let id = VersionId::new(&key.stored_key, &format!("{etag} {modified}"));
+    // Other bytes can have the same ETag and time.
+    let validator = located
+        .record
+        .as_ref()
+        .and_then(|record| record.validator.as_deref());
+    let validator = validator.unwrap_or_default();
+    let id = VersionId::new(&key.stored_key, &format!("{etag} {modified} {validator}"));
     let fetching = key
         .origin
         .down_until()
         .is_none()
-        .then(|| fetch(call, key, &etag).boxed());
+        .then(|| fetch(call, key, &etag, metadata::origin_time(attributes)).boxed());
     let Some(Checksum { algorithm, value }) = checksums.get(id, fetching).await else {
         return object;
     };
@@ -45,8 +51,13 @@ pub(crate) async fn add(call: &Call, object: Object) -> Object {
     object.with_attributes(attributes)
 }
 
-/// Returns the checksum of the version with `etag`, unless that has none or is gone.
-async fn fetch(call: &Call, key: OriginKey, etag: &str) -> Result<Option<Checksum>> {
+/// Returns the checksum of the version with `etag` and the time `modified`, unless that has none or is gone.
+async fn fetch(
+    call: &Call,
+    key: OriginKey,
+    etag: &str,
+    modified: Option<u64>,
+) -> Result<Option<Checksum>> {
     let request = Through::new(call, key).replace(Method::HEAD, &[]);
     let response = match request.with(checksum::MODE, "ENABLED").exchange().await {
         Err(error) if error.status().is_client_error() => return Ok(None),
@@ -54,9 +65,12 @@ async fn fetch(call: &Call, key: OriginKey, etag: &str) -> Result<Option<Checksu
     };
     let header = |name| response.headers().get(name).and_then(|it| it.to_str().ok());
     let checksum = Checksum::of(response.headers()).unwrap_or_default();
+    let times = response.headers().get("last-modified").zip(modified);
+    let has_same_time = times.is_none_or(|(sent, known)| *sent == http_date(known));
     // Without its suffix, clients would compare a composite checksum with the bytes.
     Ok(checksum.filter(|it| {
         header("etag") == Some(&etag::shown(etag))
+            && has_same_time
             && (header(checksum::TYPE) != Some(COMPOSITE) || it.kind() == COMPOSITE)
     }))
 }

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use infinicache_origin::is_placeholder_etag;
 use parking_lot::Mutex;
 
 use crate::metadata::written::WritePath;
@@ -47,7 +48,7 @@ impl FlushedObjects {
     pub(crate) fn path(&self, key: &[u8], origin_etag: &str) -> Option<WritePath> {
         let known = self.known.lock();
         let (etag, path) = known.by_key.get(key)?;
-        (etag == origin_etag.trim_matches('"')).then(|| path.clone())
+        (etag == origin_etag.trim_matches('"') && !is_placeholder_etag(etag)).then(|| path.clone())
     }
 
     /// Has `listener` called with each stored key that a flush has changed at its origin.
