@@ -10,6 +10,7 @@ mod content;
 mod failures;
 mod preload_file;
 mod preloads;
+mod throttling;
 mod unpinned;
 
 use std::{collections::BTreeSet, time::Duration};
@@ -24,7 +25,7 @@ use infinicache_origin::redact_url;
 use infinicache_tiers::kept::capacity_advice;
 use infinicache_wire::{
     HiddenDatabase,
-    pins::{Pin, PinState},
+    pins::{Pin, PinDelay, PinState},
 };
 use tokio::time;
 use tracing::{debug, info, warn};
@@ -33,6 +34,7 @@ pub use self::preloads::is_declared_pin;
 pub(crate) use self::{content::Sources, preloads::Preloads};
 use self::{
     content::{Content, NoRoom, is_mirrored},
+    failures::delay_of,
     preloads::Progress,
 };
 
@@ -115,8 +117,13 @@ impl PinKeeper {
     }
 
     fn record_list_failure(&self, error: &anyhow::Error) {
+        // The list is on the nodes, and those of a new cache start after its proxies.
+        let is_early = delay_of(error).is_some() && self.preloads.age() < NODE_START_TIMEOUT;
         let error = format!("{error:#}");
         debug!(error, "cannot update the list of pins");
+        if is_early {
+            return;
+        }
         for (_, progress) in self.preloads.select(|it| it.pinned && !it.complete) {
             progress.finish(Some(format!("cannot update the list of pins: {error}")));
         }
@@ -173,7 +180,7 @@ impl PinKeeper {
         }
     }
 
-    /// Returns whether all accepted and all configured pins are cached.
+    /// Returns whether all accepted, delayed and configured pins are cached.
     async fn round(&self) -> Result<bool> {
         let acknowledge = |pins: &mut Vec<Pin>| {
             for pin in pins.iter_mut().filter(|it| it.state == PinState::Requested) {
@@ -183,7 +190,7 @@ impl PinKeeper {
         };
         let mut pins = Box::pin(self.store.connect().await?.change_pins(acknowledge)).await?;
         let is_retried =
-            |it: &Pin| it.is_accepted || self.preloads.of_pin(&it.name).is_configured();
+            |it: &Pin| it.is_retried() || self.preloads.of_pin(&it.name).is_configured();
         pins.retain(|it| is_retried(it) || it.state == PinState::Listing);
         // A client is waiting for these.
         pins.sort_by_key(|it| it.state != PinState::Listing);
@@ -193,6 +200,7 @@ impl PinKeeper {
             let progress = self.preloads.of_pin(&pin.name);
             let error = Box::pin(self.refresh(&mut pin, &progress)).await.err();
             pin.state = error.as_ref().map_or(PinState::Cached, content::classify);
+            pin.delay = error.as_ref().and_then(delay_of);
             match pin.state.error() {
                 _ if pin.state == before => {}
                 Some(reason) => {
@@ -212,27 +220,26 @@ impl PinKeeper {
     }
 
     async fn refresh(&self, pin: &mut Pin, progress: &Progress<'_>) -> Result<()> {
-        let (content, mut failures) = Content::list(
-            &self.sources,
-            &self.cache,
-            &self.store,
-            &pin.name,
-            &pin.platform,
-        )
-        .await?;
+        let was_throttled = pin.delay == Some(PinDelay::Throttled);
+        let (content, mut failures) =
+            Content::list(self, &pin.name, &pin.platform, was_throttled).await?;
         let bytes = content.bytes();
         let cached = content.cached_bytes();
         progress.update(cached, bytes);
         self.check_room(pin, &content).await?;
+        let cost = self.cache.room_cost(true);
+        let room = content.room(&cost);
         pin.is_accepted = true;
         let objects = content.objects.len() as u64;
         if failures.names().is_empty() {
             pin.objects = objects;
             pin.bytes = bytes;
+            pin.room_bytes = room;
         } else {
             // What could not be checked may be cached, and keeps its room.
             pin.objects = pin.objects.max(objects);
             pin.bytes = pin.bytes.max(bytes);
+            pin.room_bytes = pin.room_bytes.max(room);
         }
         pin.cached_bytes = cached;
         pin.files = with_unchecked(content.files(), &pin.files, failures.names().len());
@@ -252,7 +259,7 @@ impl PinKeeper {
         };
         let fetched = tokio::select! {
             biased;
-            fetched = content.fetch_missing(None, &mut failures) => fetched,
+            fetched = content.fetch_missing(None, &cost, &mut failures) => fetched,
             never = reporting => never,
         };
         let result = fetched.and_then(|()| failures.check());
@@ -278,29 +285,38 @@ impl PinKeeper {
             return Ok(());
         }
         let is_counted = |inner: &&Pin| !others.iter().chain([pin]).any(|it| is_within(inner, it));
-        let pinned: u64 = others.iter().filter(is_counted).map(|it| it.bytes).sum();
+        let pinned: u64 = others
+            .iter()
+            .filter(is_counted)
+            .map(|other| other.room_bytes.max(other.bytes))
+            .sum();
         content.check_quota()?;
         let taken = self.cache.kept().reserved_bytes.saturating_add(pinned);
-        let needed = taken.saturating_add(content.bytes());
+        let room = content.room(&self.cache.room_cost(true));
+        let needed = taken.saturating_add(room);
         // The code that survives a host is known only once nodes have started on all hosts.
         let deadline = clock::now() + NODE_START_TIMEOUT;
         while (self.cache.kept().room_bytes + 1..=self.cache.max_room()).contains(&needed)
             && self.cache.may_gain_hosts()
             && clock::now() < deadline
         {
-            self.cache
-                .expect_bytes(pin.name.as_bytes(), content.bytes());
+            self.cache.expect_bytes(pin.name.as_bytes(), room);
             time::sleep(POLL_INTERVAL).await;
         }
         let free = self.cache.kept().room_bytes.saturating_sub(taken);
+        // The code may have become wider meanwhile, and may do so again with the advised capacity.
+        let cost = self.cache.room_cost(true);
+        let room = content.room(&cost);
         ensure!(
-            content.bytes() <= free,
+            room <= free,
             NoRoom(format!(
-                "it has {}, but only {} would fit after the loss of nodes, \
+                "{}, but only {} would fit after the loss of nodes, \
                  beside other pins and quotas with evict=never: {}",
-                format_size(content.bytes()),
+                content.describe(room),
                 format_size(free),
-                capacity_advice(needed)
+                capacity_advice(
+                    taken.saturating_add(room.max(content.room(&cost.at_full_width())))
+                )
             ))
         );
         Ok(())

@@ -1,6 +1,7 @@
 """Tests pins, quotas and usage figures of mirrors."""
 
 import json
+import re
 
 from .cache import mirror_of
 from .clients import bearer, fetch
@@ -49,6 +50,21 @@ class Pins(OwnCredentials):
         newer = random_model("newer", 3 * MIB)
         repository.commit(newer)
         until(lambda: self.pinned() == sum(map(len, newer.values())), "the pin to follow its branch")
+
+    def test_small_files_are_refused_with_the_capacity_that_holds_them(self):
+        directory = self.sandbox.directory()
+        count, size = 600, 30_000
+        for number in range(count):
+            (directory / str(number)).write_bytes(bytes(size))
+        bucket = f"--bucket=set=file://{directory}"
+        pool = "--nodes 6 --data 4 --parity 2 --capacity"
+        self.start(bucket, pool=f"{pool} {count * size}")
+        refused = self.command("warm", "--pin", "set/", check=False)
+        self.assertEqual(refused.returncode, 5, refused.stdout)
+        advised = re.search(r"small files.* to at least (\w+)", refused.stdout)[1]
+        self.start(bucket, pool=f"{pool} {advised}")
+        self.command("warm", "--pin", "set/")
+        self.assertEqual(self.pinned(), count * size)
 
     def test_an_image_is_pinned_and_unpinned(self):
         registry = Registry(self.sandbox)

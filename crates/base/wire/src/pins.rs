@@ -29,10 +29,33 @@ pub struct Pin {
     pub objects: u64,
     /// Their total size.
     pub bytes: u64,
-    /// How much of that was cached at the last check.
+    /// The room that they take, in bytes of large values. Earlier releases leave it at 0.
+    pub room_bytes: u64,
+    /// How many of their bytes were cached at the last check.
     pub cached_bytes: u64,
     /// The keys of the mirrored files.
     pub files: Vec<String>,
+    /// `Some` if the last attempt has failed for a reason that may pass. The leader then tries again, even
+    /// if the pin has not been accepted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub delay: Option<PinDelay>,
+}
+
+/// The reason why a pin has to wait for its origin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PinDelay {
+    /// The origin is limiting requests.
+    Throttled,
+    /// The origin or the cache is failing.
+    Unavailable,
+}
+
+impl Pin {
+    /// Returns whether the leader keeps trying after a failure, without being configured to.
+    pub fn is_retried(&self) -> bool {
+        self.is_accepted || self.delay.is_some()
+    }
 }
 
 /// The progress of a pin.

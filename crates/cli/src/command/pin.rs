@@ -1,6 +1,6 @@
 //! `infinicache pin`: lists and removes pins. Also adds them, for `infinicache warm --pin`.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, Subcommand};
@@ -8,7 +8,7 @@ use infinicache_engine::Error;
 use infinicache_host::{clock, random};
 use infinicache_proxy::is_declared_pin;
 use infinicache_remote::{LeaderClient, ProxySet};
-use infinicache_wire::pins::{Pin, PinState};
+use infinicache_wire::pins::{Pin, PinDelay, PinState};
 use tokio::time;
 
 use crate::{
@@ -32,6 +32,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How long the leader may take to notice a request.
 const ACKNOWLEDGE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long `warm --pin` waits without progress once the leader has reported throttling.
+const THROTTLED_TIMEOUT: Duration = Duration::from_mins(1);
 
 #[derive(Args)]
 #[command(after_help = exit::help(EXAMPLES))]
@@ -100,7 +103,7 @@ fn remove(pins: &mut Vec<Pin>, names: &[String]) -> Result<()> {
 
 fn row(pin: &Pin) -> [String; 5] {
     let mut state = match (&pin.state, pin.state.error()) {
-        (_, Some(reason)) if pin.is_accepted || is_declared_pin(pin) => {
+        (_, Some(reason)) if pin.is_retried() || is_declared_pin(pin) => {
             format!("retrying: {}", reason.escape_debug())
         }
         (_, Some(reason)) => format!("refused: {}", reason.escape_debug()),
@@ -158,7 +161,7 @@ pub(super) async fn add(
     let Some(reason) = pin.state.error() else {
         return Ok(pin.objects as usize);
     };
-    if pin.is_accepted {
+    if pin.is_retried() {
         bail!("{reason}; the pin stays, and the cache keeps trying");
     }
     let remove = |pins: &mut Vec<Pin>| pins.retain(|it| *it != pin);
@@ -173,11 +176,19 @@ pub(super) async fn add(
 /// Returns the pin once it is cached or has failed. The leader's timeouts bound its fetches.
 async fn wait(leader: &LeaderClient, name: &str, is_quiet: bool) -> Result<Pin> {
     let (began, mut progress, mut shown) = (clock::now(), None, 0);
+    // The cached bytes with which the pin was first seen to be throttled, and when.
+    let mut stalled: Option<(u64, Instant)> = None;
     loop {
         let pins = with_retries(async || Ok(leader.pins().await?)).await?;
         let pin = pins.into_iter().find(|it| it.name == name);
         let pin = pin.context("the pin was removed or lost")?;
+        let is_delayed = pin.delay == Some(PinDelay::Throttled) && pin.state.error().is_some() && {
+            stalled.take_if(|(bytes, _)| *bytes != pin.cached_bytes);
+            let (_, since) = stalled.get_or_insert((pin.cached_bytes, clock::now()));
+            clock::now() - *since < THROTTLED_TIMEOUT
+        };
         match pin.state {
+            PinState::Failed(_) if is_delayed => {}
             PinState::Requested => ensure!(
                 clock::now() - began < ACKNOWLEDGE_TIMEOUT,
                 "the leader does not respond to pins, which stay requested: it may be an older release"

@@ -69,6 +69,7 @@ mod recovered;
 mod recovered_internal;
 mod reservation;
 mod room;
+pub(crate) mod room_cost;
 mod small;
 pub(crate) mod stored_extents;
 pub(crate) mod value_reader;

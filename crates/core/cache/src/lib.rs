@@ -51,7 +51,7 @@ pub use infinicache_origin::OriginOptions;
 #[cfg(fuzzing)]
 pub use crate::metadata::written_label::check_written_label;
 pub use crate::{
-    cache::{Cache, Closed, Settings},
+    cache::{Cache, Closed, Settings, room_cost::RoomCost},
     capacity::pace::Rate,
     collection::Collection,
     keys::{

@@ -1,17 +1,14 @@
 //! Lists and fetches the objects of one pin or preloaded source, from an origin or through a mirror.
 
-use std::{borrow::Cow, collections::BTreeSet, time::Duration};
+mod fetch;
 
-use anyhow::{Result, bail, ensure};
+use std::{borrow::Cow, collections::BTreeMap, sync::Arc, time::Duration};
+
+use anyhow::{Result, ensure};
 use bytes::Bytes;
-use futures_util::{
-    FutureExt, StreamExt, TryStreamExt,
-    future::BoxFuture,
-    stream::{FuturesOrdered, FuturesUnordered},
-};
-use infinicache_cache::{Cache, Database, OriginOptions};
+use futures_util::{FutureExt, StreamExt, TryFutureExt, future::BoxFuture, stream::FuturesOrdered};
+use infinicache_cache::{Cache, Database, OriginOptions, RoomCost};
 use infinicache_daemon::units::format_size;
-use infinicache_engine::Error;
 use infinicache_http::{Object, Store};
 use infinicache_mirror::{
     MirrorOptions, MirrorSpec,
@@ -22,13 +19,14 @@ use infinicache_wire::{HiddenDatabase, pins::PinState, write_back::UNFLUSHED};
 use tokio::{sync::Semaphore, time};
 use twox_hash::XxHash3_64;
 
-use super::failures::{Failures, NoObject};
+use super::{
+    PinKeeper,
+    failures::{Failures, NoObject, is_refusal},
+    throttling::Throttling,
+};
 
 /// The number of objects that are looked up concurrently.
 const LOOKUPS: usize = 32;
-
-/// The number of objects whose transfers run or wait. With one page each, they still keep S3 busy.
-const FETCHES: usize = 512;
 
 /// The number of objects that are read through the leader concurrently, because transfers cannot fetch them.
 const READS: usize = 4;
@@ -65,6 +63,7 @@ pub(super) struct Content<'a> {
     mirrors: Option<u64>,
     reads: Semaphore,
     lookups: Semaphore,
+    throttling: Throttling,
     pub(super) objects: Vec<PinnedObject>,
     /// False if the origin has given no listing, so that only unflushed objects are known.
     pub(super) is_listed: bool,
@@ -81,7 +80,7 @@ pub(super) struct PinnedObject {
 enum Name {
     Key(Bytes),
     /// A mirrored file, and the keys that may have its pages.
-    File(Item, Vec<String>),
+    File(Arc<Item>, Vec<String>),
 }
 
 /// The reason why content does not fit.
@@ -95,6 +94,12 @@ impl Name {
             Self::Key(key) => String::from_utf8_lossy(key),
             Self::File(item, _) => Cow::from(&item.name),
         }
+    }
+
+    /// Returns the room that `size` bytes of the object take.
+    fn room(&self, cost: &RoomCost<'_>, size: u64) -> u64 {
+        let (database, keys) = self.keys();
+        cost.of(database, keys.first().copied().unwrap_or_default(), size)
     }
 
     /// Returns the database and the keys that may have the object's pages.
@@ -112,6 +117,10 @@ impl Name {
 /// Returns whether `name` is that of a model or an image, as opposed to a prefix.
 pub(super) fn is_mirrored(name: &str) -> bool {
     Artifact::has_scheme(name)
+}
+
+fn is_limited_by_mirror(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(WarmError::Status(status, _)) if status.as_u16() == 429)
 }
 
 fn is_unflushed(object: &Object) -> bool {
@@ -137,13 +146,21 @@ pub(super) fn classify(error: &anyhow::Error) -> PinState {
 
 impl<'a> Content<'a> {
     /// Returns the objects that can be read, and the others. Fails unless there is one of the former.
+    ///
+    /// After an attempt that `was_throttled`, it takes the sizes from the listing. Looking up the same objects
+    /// again could use up the origin's quota each time.
     pub(super) async fn list(
-        sources: &Sources,
-        cache: &'a Cache,
-        store: &'a Store,
+        keeper: &'a PinKeeper,
         name: &str,
         platform: &str,
+        was_throttled: bool,
     ) -> Result<(Self, Failures)> {
+        let PinKeeper {
+            sources,
+            cache,
+            store,
+            ..
+        } = keeper;
         let mut failures = Failures::default();
         let mut content = Self {
             cache,
@@ -152,46 +169,93 @@ impl<'a> Content<'a> {
             mirrors: sources.id(),
             reads: Semaphore::new(READS),
             lookups: Semaphore::new(LOOKUPS),
+            throttling: Throttling::default(),
             objects: Vec::new(),
             is_listed: true,
         };
-        let names = if is_mirrored(name) {
+        let mut names = Vec::new();
+        if is_mirrored(name) {
             ensure!(sources.mirrors.is_enabled(), "the proxies have no --mirror");
-            let warmer = Warmer::private(&sources.mirrors, &sources.origins, store)?;
-            let items = warmer.list(&name.parse()?, platform).await?;
-            content.warmer = Some(warmer);
-            Vec::from_iter(items.into_iter().map(|it| Name::File(it, Vec::new())))
-        } else {
-            let control = store.connect().await?.control();
-            let listed = match control.list_origin(name.as_bytes()).await {
-                // The prefix of a web server is a complete key.
-                Ok(listed) => listed.unwrap_or_else(|| vec![(String::new(), 0)]),
-                Err(error) => {
-                    // What is written during an outage must be pinned by the time it is flushed.
-                    let unflushed = cache.list_unflushed(name.as_bytes());
-                    if unflushed.is_empty() || matches!(error, Error::Refused(_)) {
-                        return Err(error.into());
-                    }
-                    content.is_listed = false;
-                    failures.record::<()>(&format!("the listing of {name}"), Err(error.into()));
-                    unflushed
-                }
+            content.warmer = Some(Warmer::private(&sources.mirrors, &sources.origins, store)?);
+            let artifact: Artifact = name.parse()?;
+            let list = || {
+                content
+                    .warmer()
+                    .list(&artifact, platform)
+                    .err_into()
+                    .boxed()
             };
-            let key = |(rest, _)| Bytes::from(format!("{name}{rest}"));
-            // The policy of a longer prefix can make a key an ordinary value.
-            let policies = cache.policies();
-            let keys = listed
-                .into_iter()
-                .map(key)
-                .filter(|it| policies.origin_of(it).is_some());
-            Vec::from_iter(keys.map(Name::Key))
-        };
-        content.objects = content.look_up_all(names, &mut failures).await;
+            let items = content.throttling.retry(list, is_limited_by_mirror).await?;
+            names.extend(
+                items
+                    .into_iter()
+                    .map(|item| Name::File(item.into(), Vec::new())),
+            );
+        } else {
+            let listed = content.list_prefix(name, &mut failures).await?;
+            let unflushed = BTreeMap::from_iter(cache.list_unflushed(name.as_bytes()));
+            for (rest, size) in listed {
+                let key = Bytes::from(format!("{name}{rest}"));
+                // The policy of a longer prefix can make a key an ordinary value.
+                if cache.policies().origin_of(&key).is_none() {
+                    continue;
+                }
+                if was_throttled && size > 0 && !unflushed.contains_key(&rest) {
+                    content.objects.push(PinnedObject {
+                        size,
+                        name: Name::Key(key),
+                        is_unflushed: false,
+                    });
+                } else {
+                    names.push(Name::Key(key));
+                }
+            }
+        }
+        let found = content.look_up_all(names, &mut failures).await;
+        content.objects.extend(found);
         if content.objects.is_empty() || failures.should_stop() {
             failures.check()?;
         }
         ensure!(!content.objects.is_empty(), NoObject);
         Ok((content, failures))
+    }
+
+    /// Returns the rest of each key that starts with `prefix`, and its size, which is 0 if it is unknown.
+    async fn list_prefix(
+        &mut self,
+        prefix: &str,
+        failures: &mut Failures,
+    ) -> Result<Vec<(String, u64)>> {
+        let key = prefix.as_bytes();
+        let list = || {
+            async {
+                Ok(self
+                    .store
+                    .connect()
+                    .await?
+                    .control()
+                    .list_origin(key)
+                    .await?)
+            }
+            .boxed()
+        };
+        // What is written during an outage must be pinned by the time it is flushed.
+        let may_wait = |error: &anyhow::Error| {
+            self.is_limited_by_origin(key, error) && self.cache.list_unflushed(key).is_empty()
+        };
+        match self.throttling.retry(list, may_wait).await {
+            // The prefix of a web server is a complete key.
+            Ok(listed) => Ok(listed.unwrap_or_else(|| vec![(String::new(), 0)])),
+            Err(error) => {
+                let unflushed = self.cache.list_unflushed(key);
+                if unflushed.is_empty() || is_refusal(&error) {
+                    return Err(error);
+                }
+                self.is_listed = false;
+                failures.record::<()>(&format!("the listing of {prefix}"), Err(error));
+                Ok(unflushed)
+            }
+        }
     }
 
     async fn look_up_all(&self, names: Vec<Name>, failures: &mut Failures) -> Vec<PinnedObject> {
@@ -200,8 +264,14 @@ impl<'a> Content<'a> {
         let mut objects = Vec::new();
         while !failures.should_stop() {
             for name in names.by_ref().take(LOOKUPS - lookups.len()) {
-                lookups
-                    .push_back(async move { (name.text().into_owned(), self.look_up(name).await) });
+                lookups.push_back(async move {
+                    let is_throttled = |error: &anyhow::Error| self.is_throttled(&name, error);
+                    let result = self
+                        .throttling
+                        .retry(|| self.look_up(&name), is_throttled)
+                        .await;
+                    (name.text().into_owned(), result)
+                });
             }
             let Some((name, result)) = lookups.next().await else {
                 break;
@@ -209,6 +279,34 @@ impl<'a> Content<'a> {
             objects.extend(failures.record(&name, result).flatten());
         }
         objects
+    }
+
+    fn is_throttled(&self, name: &Name, error: &anyhow::Error) -> bool {
+        match name {
+            Name::Key(key) => self.is_limited_by_origin(key, error),
+            Name::File(..) => is_limited_by_mirror(error),
+        }
+    }
+
+    /// Returns whether the origin of `key` has caused `error` by limiting requests.
+    fn is_limited_by_origin(&self, key: &[u8], error: &anyhow::Error) -> bool {
+        let origin = self.cache.policies().origin_of(key);
+        !is_refusal(error) && origin.is_some_and(|(origin, _)| origin.is_throttling())
+    }
+
+    /// Returns the room that the objects take, in bytes of large values.
+    pub(super) fn room(&self, cost: &RoomCost<'_>) -> u64 {
+        self.sum(|object| object.name.room(cost, object.size))
+    }
+
+    /// Describes the size of the content, which takes `room`, for a refusal.
+    pub(super) fn describe(&self, room: u64) -> String {
+        let [size, room] = [self.bytes(), room].map(format_size);
+        if size == room {
+            format!("it has {size}")
+        } else {
+            format!("it has {size}, which count as {room} with the parity of its small files")
+        }
     }
 
     /// Returns the total size.
@@ -221,13 +319,13 @@ impl<'a> Content<'a> {
         self.sum(|it| self.cached_bytes_of(it))
     }
 
-    /// Returns how many of those are pinned.
-    pub(super) fn pinned_bytes(&self) -> u64 {
+    /// Returns the room of those that are pinned.
+    pub(super) fn pinned_room(&self, cost: &RoomCost<'_>) -> u64 {
         self.sum(|object| {
             let (database, keys) = object.name.keys();
             let is_pinned = keys.iter().any(|it| self.cache.is_pinned(database, it));
             if is_pinned {
-                self.cached_bytes_of(object)
+                object.name.room(cost, self.cached_bytes_of(object))
             } else {
                 0
             }
@@ -282,124 +380,21 @@ impl<'a> Content<'a> {
         }
     }
 
-    /// Fetches what is not on the nodes, of all objects or `only` some. Fails unless each of them is
-    /// in the cache or in `failures` in the end.
-    pub(super) async fn fetch_missing(
-        &self,
-        only: Option<&BTreeSet<String>>,
-        failures: &mut Failures,
-    ) -> Result<()> {
-        let mut wanted = Vec::from_iter(&self.objects);
-        wanted.retain(|object| {
-            !object.is_unflushed && only.is_none_or(|names| names.contains(&*object.name.text()))
-        });
-        let mut missing = wanted.clone();
-        missing.retain(|object| self.cached_bytes_of(object) < object.size);
-        if let Some(first) = missing.first() {
-            let bytes = missing
-                .iter()
-                .map(|object| object.size.saturating_sub(self.cached_bytes_of(object)))
-                .sum();
-            // A page that waits too long for room is dropped, and the origin has to send it again.
-            self.cache
-                .until_grown_for(first.name.text().as_bytes(), bytes)
-                .await;
-        }
-        let mut missing = missing.into_iter();
-        let mut fetches = FuturesUnordered::new();
-        loop {
-            for object in missing.by_ref().take(FETCHES - fetches.len()) {
-                fetches.push(async move { (object, self.fetch(object).await) });
-            }
-            let Some((object, result)) = fetches.next().await else {
-                break;
-            };
-            failures.record(&object.name.text(), result);
-            if failures.should_stop() {
-                return failures.check();
-            }
-        }
-        wanted.retain(|object| !failures.names().contains(&*object.name.text()));
-        // Parked pages count, or a load that takes longer than `--park-after` would never end.
-        let is_present = |object: &PinnedObject| {
-            let (database, keys) = object.name.keys();
-            object.size == 0 || keys.iter().any(|it| self.cache.has_all_pages(database, it))
-        };
-        if !wanted.into_iter().all(is_present) {
-            failures.check()?;
-            bail!("a part of it was evicted or lost while the rest was fetched");
-        }
-        Ok(())
-    }
-
-    fn fetch<'b>(&'b self, object: &'b PinnedObject) -> BoxFuture<'b, Result<()>> {
-        let fetching = async move {
-            match &object.name {
-                Name::File(item, _) => {
-                    let is_cached = || self.cached_bytes_of(object) == object.size;
-                    let in_leader = async {
-                        let _permit = self.reads.acquire().await;
-                        self.warmer().fetch(item, |_| ()).await
-                    };
-                    Ok(self
-                        .cache
-                        .fetch_mirrored(
-                            self.mirrors,
-                            item.target(),
-                            item.size,
-                            is_cached,
-                            in_leader.boxed(),
-                        )
-                        .await?)
-                }
-                Name::Key(key) => self.fetch_pages(key).await,
-            }
-        };
-        fetching.boxed()
-    }
-
-    async fn fetch_pages(&self, key: &Bytes) -> Result<()> {
-        // The leader may have forgotten an object without pages since it was listed.
-        let permit = self.lookups.acquire().await;
-        let _found = self.store.find(key, 0..0).await?.ok_or(NoObject)?;
-        drop(permit);
-        self.cache.fetch_missing_pages(key).await?;
-        for range in self
-            .cache
-            .missing_ranges(Database::default(), key)
-            .unwrap_or_default()
-        {
-            let _permit = self.reads.acquire().await;
-            let object = self.store.find(key, range.clone()).await?.ok_or(NoObject)?;
-            let mut pieces = object.read(range).await.map_err(std::io::Error::from)?;
-            while pieces.try_next().await?.is_some() {}
-        }
-        ensure!(
-            self.cache.until_stored(key).await,
-            "the cache did not keep it: the pool or its quota may be full of recently used values (see --protect-recent)"
-        );
-        Ok(())
-    }
-
     /// Returns `None` if the origin no longer has the object.
-    fn look_up(&self, name: Name) -> BoxFuture<'_, Result<Option<PinnedObject>>> {
+    fn look_up<'b>(&'b self, name: &'b Name) -> BoxFuture<'b, Result<Option<PinnedObject>>> {
         let looking = async move {
             Ok(match name {
-                Name::Key(key) => self
-                    .store
-                    .find(&key, 0..0)
-                    .await?
-                    .map(|found| PinnedObject {
-                        size: found.located().size,
-                        is_unflushed: is_unflushed(&found),
-                        name: Name::Key(key),
-                    }),
+                Name::Key(key) => self.store.find(key, 0..0).await?.map(|found| PinnedObject {
+                    size: found.located().size,
+                    is_unflushed: is_unflushed(&found),
+                    name: Name::Key(key.clone()),
+                }),
                 Name::File(item, _) => {
-                    let keys = self.warmer().keys_of(&item).await?;
+                    let keys = self.warmer().keys_of(item).await?;
                     Some(PinnedObject {
                         size: item.size,
                         is_unflushed: false,
-                        name: Name::File(item, keys),
+                        name: Name::File(item.clone(), keys),
                     })
                 }
             })

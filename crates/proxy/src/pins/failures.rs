@@ -5,6 +5,9 @@ use std::{collections::BTreeSet, io};
 use anyhow::Result;
 use infinicache_engine::Error;
 use infinicache_mirror::warm::WarmError;
+use infinicache_wire::pins::PinDelay;
+
+use super::throttling::Throttled;
 
 /// After this many failures in a row that are no refusals, the origin is probably down or the pool
 /// full. Each of up to 100,000 other objects would then cost a timeout or a useless download.
@@ -19,12 +22,16 @@ const MAX_NAME_CHARS: usize = 256;
 #[error("the origin has no such object")]
 pub(super) struct NoObject;
 
+/// Whether an error is not about throttling, whether it is permanent, and the name of its object.
+type Rank = (bool, bool, String);
+
 /// The failures of one attempt.
 #[derive(Default)]
 pub(super) struct Failures {
     names: BTreeSet<String>,
-    /// The error of the first name, so that the message is the same for each attempt.
-    error: Option<anyhow::Error>,
+    /// The error of the first name, so that the message is the same for each attempt. Errors that may pass
+    /// come first, because they decide whether there is another attempt.
+    error: Option<(Rank, anyhow::Error)>,
     consecutive: usize,
 }
 
@@ -38,8 +45,13 @@ impl Failures {
             }
             Err(error) => {
                 self.consecutive += usize::from(!is_refusal(&error));
-                if self.names.first().is_none_or(|first| name < first.as_str()) {
-                    self.error = Some(error);
+                let rank = (
+                    !error.is::<Throttled>(),
+                    delay_of(&error).is_none(),
+                    name.to_owned(),
+                );
+                if self.error.as_ref().is_none_or(|(first, _)| rank < *first) {
+                    self.error = Some((rank, error));
                 }
                 self.names.insert(name.to_owned());
                 None
@@ -58,7 +70,7 @@ impl Failures {
 
     /// Fails with a message that names the objects, if there are any.
     pub(super) fn check(&mut self) -> Result<()> {
-        let Some(error) = self.error.take() else {
+        let Some((_, error)) = self.error.take() else {
             return Ok(());
         };
         let shown = |name: &String| String::from_iter(name.escape_debug().take(MAX_NAME_CHARS));
@@ -70,20 +82,34 @@ impl Failures {
     }
 }
 
+/// Returns the reason to try again, if `error` may pass.
+pub(super) fn delay_of(error: &anyhow::Error) -> Option<PinDelay> {
+    if error.is::<Throttled>() {
+        return Some(PinDelay::Throttled);
+    }
+    let may_pass = match error.downcast_ref() {
+        Some(WarmError::Status(status, _)) => status.is_server_error() || status.as_u16() == 429,
+        Some(WarmError::Connection(_)) => true,
+        _ => matches!(
+            engine_error(error),
+            Some(Error::Unreachable(_) | Error::TimedOut(_) | Error::Connection { .. })
+        ),
+    };
+    may_pass.then_some(PinDelay::Unavailable)
+}
+
 /// Returns whether `error` concerns only its own object.
-fn is_refusal(error: &anyhow::Error) -> bool {
-    let of_stream = || error.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref();
+pub(super) fn is_refusal(error: &anyhow::Error) -> bool {
     match error.downcast_ref() {
         Some(WarmError::Status(status, _)) => status.is_client_error() && status.as_u16() != 429,
         Some(WarmError::Invalid(_)) => true,
-        _ => {
-            error.is::<NoObject>()
-                || matches!(
-                    error.downcast_ref().or_else(of_stream),
-                    Some(Error::Refused(_))
-                )
-        }
+        _ => error.is::<NoObject>() || matches!(engine_error(error), Some(Error::Refused(_))),
     }
+}
+
+fn engine_error(error: &anyhow::Error) -> Option<&Error> {
+    let of_stream = || error.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref();
+    error.downcast_ref().or_else(of_stream)
 }
 
 #[cfg(test)]
@@ -109,6 +135,6 @@ mod tests {
         assert!(failures.should_stop());
         let message = format!("{:#}", failures.check().unwrap_err());
         assert!(message.starts_with("cannot fetch 10, 11, 12, 13, 14 and 36 more: "));
-        assert!(message.ends_with("denied 10"), "{message}");
+        assert!(message.ends_with("down"), "{message}");
     }
 }

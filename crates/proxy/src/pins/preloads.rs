@@ -7,9 +7,11 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering::SeqCst},
     },
+    time::{Duration, Instant},
 };
 
 use infinicache_cache::TierOptions;
+use infinicache_host::clock;
 use infinicache_origin::redact_url;
 use infinicache_wire::{
     cache_report::{PreloadReport, TransferReport},
@@ -32,6 +34,7 @@ pub fn is_declared_pin(pin: &Pin) -> bool {
 pub(crate) struct Preloads {
     pub(super) platform: String,
     pub(super) file: Option<PathBuf>,
+    began: Instant,
     /// The sources of the flags, and whether they are pinned.
     fixed: Vec<(String, bool)>,
     /// Counts the changes of the sources. It is 0 until the file has been read.
@@ -59,6 +62,7 @@ impl Preloads {
         let preloads = Self {
             platform: options.preload_platform.clone(),
             file: options.preload_file.clone(),
+            began: clock::now(),
             fixed,
             generation: Arc::default(),
             reports: Arc::default(),
@@ -98,6 +102,11 @@ impl Preloads {
         has_changed
     }
 
+    /// Returns the time since the term began.
+    pub(super) fn age(&self) -> Duration {
+        clock::now() - self.began
+    }
+
     pub(super) fn generation(&self) -> u64 {
         self.generation.load(SeqCst)
     }
@@ -128,7 +137,7 @@ impl Preloads {
     pub(super) fn record_pins(&self, pins: &[Pin]) {
         let failures = pins
             .iter()
-            .filter(|pin| pin.is_accepted && !self.of_pin(&pin.name).is_configured())
+            .filter(|pin| pin.is_retried() && !self.of_pin(&pin.name).is_configured())
             .filter_map(|pin| Some((pin.name.clone(), pin.state.error()?.to_owned())));
         *self.pin_failures.lock() = failures.collect();
         let accepted = pins.iter().filter(|pin| pin.is_accepted);

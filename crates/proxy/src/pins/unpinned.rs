@@ -13,6 +13,7 @@ use tracing::{info, warn};
 
 use super::{
     NODE_START_TIMEOUT, POLL_INTERVAL, PinKeeper, RETRY, content::Content, preloads::Progress,
+    throttling::Throttled,
 };
 
 /// The number of sources that are loaded concurrently.
@@ -64,15 +65,18 @@ impl PinKeeper {
         let source = redact_url(name);
         let mut logged = String::new();
         let mut remaining = None;
+        let mut was_throttled = false;
         for failures in 0.. {
             while self.cache.check_open().is_err() {
                 time::sleep(POLL_INTERVAL).await;
             }
             let permit = permits.acquire().await;
-            let result = Box::pin(self.load_once(name, progress, &mut remaining)).await;
+            let result =
+                Box::pin(self.load_once(name, progress, &mut remaining, was_throttled)).await;
             drop(permit);
             progress.finish(result.as_ref().err().map(|error| format!("{error:#}")));
             let Err(error) = result else { break };
+            was_throttled = error.is::<Throttled>();
             let reason = format!("{error:#}");
             if reason != logged {
                 warn!(
@@ -93,10 +97,10 @@ impl PinKeeper {
         name: &str,
         progress: &Progress<'_>,
         remaining: &mut Option<BTreeSet<String>>,
+        was_throttled: bool,
     ) -> Result<()> {
         let platform = &self.preloads.platform;
-        let (content, mut failures) =
-            Content::list(&self.sources, &self.cache, &self.store, name, platform).await?;
+        let (content, mut failures) = Content::list(self, name, platform, was_throttled).await?;
         let bytes = content.bytes();
         progress.update(content.cached_bytes(), bytes);
         content.check_quota()?;
@@ -106,13 +110,15 @@ impl PinKeeper {
         }
         let kept = self.cache.kept().used_bytes;
         let evictable = self.cache.max_room().saturating_sub(kept);
-        let room = evictable + content.pinned_bytes();
+        let cost = self.cache.room_cost(false);
+        let free = evictable + content.pinned_room(&cost);
+        let room = content.room(&cost);
         ensure!(
-            bytes <= room,
-            "it has {}, but only {} would fit on the nodes, beside pins and values with evict=never: {}",
-            format_size(bytes),
-            format_size(room),
-            capacity_advice(bytes.saturating_add(kept))
+            room <= free,
+            "{}, but only {} would fit on the nodes, beside pins and values with evict=never: {}",
+            content.describe(room),
+            format_size(free),
+            capacity_advice(kept.saturating_add(room.max(content.room(&cost.at_full_width()))))
         );
         self.until_nodes_start().await?;
         let reporting = async {
@@ -122,7 +128,7 @@ impl PinKeeper {
         };
         tokio::select! {
             biased;
-            fetched = content.fetch_missing(remaining.as_ref(), &mut failures) => fetched?,
+            fetched = content.fetch_missing(remaining.as_ref(), &cost, &mut failures) => fetched?,
             () = reporting => {}
         }
         if content.is_listed {

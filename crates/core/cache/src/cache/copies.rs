@@ -8,12 +8,19 @@ use infinicache_erasure::{Code, UNIT_MAX};
 use crate::{
     keys::page_key,
     metadata::{Metadata, catalog::Object},
+    policies::Policies,
 };
 
 /// Returns the code for `size` bytes under a stored key, if it is not their `usual` one.
 pub(super) fn code(metadata: &Metadata, key: &[u8], size: u64, usual: Code) -> Option<Code> {
-    let has_choice = || metadata.policies.of(key, |it| it.code).is_none();
-    (usual.data() > 1 && applies(metadata, key, size) && has_choice())
+    (usual.data() > 1 && applies(metadata, key, size))
+        .then(|| of_whole(&metadata.policies, key, size, usual))?
+}
+
+/// Like [`code`], for the only page of an object that is not pinned.
+pub(super) fn of_whole(policies: &Policies, key: &[u8], size: u64, usual: Code) -> Option<Code> {
+    let has_choice = || policies.of(key, |policy| policy.code).is_none();
+    (size <= UNIT_MAX as u64 && has_choice())
         .then(|| Code::new(1, usual.parity() / usual.data()).ok())?
 }
 

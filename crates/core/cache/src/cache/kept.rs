@@ -2,6 +2,7 @@
 
 use std::{iter, ops::Range, sync::atomic::Ordering::Relaxed, time::Duration};
 
+use infinicache_erasure::Code;
 use infinicache_host::clock;
 use infinicache_pool::Usable;
 use infinicache_tiers::kept::{self, without_parity};
@@ -10,7 +11,7 @@ use infinicache_wire::{
 };
 use tokio::time;
 
-use super::Cache;
+use super::{Cache, room_cost::FREE_OVERHEAD_PERCENT};
 use crate::{
     hosts::awake::AwakeHosts,
     keys::database::Database,
@@ -113,17 +114,13 @@ impl Cache {
     pub fn kept(&self) -> KeptReport {
         let (metadata, settings) = (self.metadata(), self.settings());
         let mut room = 0;
-        let grown = |class| self.writes().placement.grown_code(settings.code, class);
-        // The code of the memory class determines how much parity the chunks have.
-        let mut code = grown(NodeClass::Memory);
         for class in self.writes().placement.classes() {
-            let nodes = self.max_capacities(class);
-            if class.is_memory() {
-                code = code.for_nodes(nodes.len()).unwrap_or(code);
-            }
-            room += kept::room(nodes, grown(class));
+            let grown = self.writes().placement.grown_code(settings.code, class);
+            room += kept::room(self.max_capacities(class), grown);
         }
+        let code = self.kept_code();
         let limit = room / code.data() as u64 * code.width() as u64;
+        let limit = limit + limit / 100 * FREE_OVERHEAD_PERCENT;
         metadata.max_kept_footprint.store(limit, Relaxed);
         let usage = metadata.catalog.kept();
         KeptReport {
@@ -132,6 +129,17 @@ impl Cache {
             used_bytes: without_parity(usage.footprint, code),
             pinned_bytes: usage.pinned_bytes,
         }
+    }
+
+    /// Returns the code that large values get in the grown memory class, by which room is converted to memory.
+    pub(super) fn kept_code(&self) -> Code {
+        let class = NodeClass::Memory;
+        let code = self
+            .writes()
+            .placement
+            .grown_code(self.settings().code, class);
+        code.for_nodes(self.max_capacities(class).len())
+            .unwrap_or(code)
     }
 
     /// Replaces the set of pinned keys.
