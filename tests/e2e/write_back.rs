@@ -65,6 +65,11 @@ fn revalidation() {
 }
 
 #[test]
+fn origins() {
+    run("test_origins");
+}
+
+#[test]
 fn giving_up() {
     run("test_give_up");
 }

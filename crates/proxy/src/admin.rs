@@ -102,6 +102,7 @@ impl Admin {
             idle_seconds: self.redis_metrics.idle_time().as_secs(),
             preload: self.preloads.report(),
             pin_failures: self.preloads.pin_failures(),
+            origin_failures: self.cache.policies().origin_failures(),
             seconds_since_wake: self.nodes.list().seconds_since_wake(),
             ..self.cache.report()
         }

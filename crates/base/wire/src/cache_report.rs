@@ -63,6 +63,9 @@ pub struct CacheReport {
     /// The error of each client's pin that is incomplete, by the pin's name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub pin_failures: BTreeMap<String, String>,
+    /// The error of each origin whose last read has failed, by the pattern of its keys.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub origin_failures: BTreeMap<String, String>,
     /// Reads that found a value, since the proxy started.
     pub hits: u64,
     /// Reads that found no value, since the proxy started.

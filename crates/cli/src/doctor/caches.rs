@@ -8,6 +8,7 @@ use infinicache_operator::{
         health::STORE_REACHABLE,
         hosts::SURVIVES_HOST,
         losses::{DATA_LOST, LOSSES_SEEN},
+        origins::ORIGINS_REACHABLE,
         preloaded::PRELOADED,
         write_back::{WRITE_BACK, WRITES_GO_THROUGH},
     },
@@ -18,7 +19,7 @@ use kube::{
 };
 
 use super::{
-    checks::unseen::unseen,
+    checks::{origins::ORIGIN_ADVICE, unseen::unseen},
     examine::with_timeout,
     facts::{Condition, Fetched, condition, text_at},
     finding::Finding,
@@ -199,6 +200,11 @@ fn cache(cache: &DynamicObject) -> Vec<Finding> {
     {
         let advice = "check spec.store, its Secret and the network policies";
         findings.push(Finding::bad(&subject, why, advice));
+    }
+    if let Some((_, why)) =
+        condition_status(cache, ORIGINS_REACHABLE).filter(|(status, _)| status == "False")
+    {
+        findings.push(Finding::bad(&subject, why, ORIGIN_ADVICE));
     }
     for aspect in [SURVIVES_HOST, PRELOADED] {
         if let Some((_, why)) =

@@ -2,6 +2,7 @@
 
 mod access;
 mod nodes;
+pub(super) mod origins;
 mod platform;
 mod pods;
 mod proxy;
@@ -16,6 +17,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
     [
         facts.caches.iter().flat_map(caches::write_back).collect(),
         write_back::backlogs(facts),
+        origins::failures(facts),
         platform::kubernetes(&facts.kubernetes),
         platform::serving(&facts.serving),
         platform::ingress(

@@ -6,10 +6,7 @@ use futures_util::future::join_all;
 use hyper::Request;
 use infinicache_manifests::proxy::ADMIN_PORT;
 use infinicache_operator::Cache;
-use infinicache_wire::{
-    cache_report::{CacheReport, ClosedReason},
-    write_back::BacklogReport,
-};
+use infinicache_wire::cache_report::{CacheReport, ClosedReason};
 use kube::{
     Api, Client, Error, ResourceExt,
     api::{ApiResource, DynamicObject, ListParams, PostParams},
@@ -110,7 +107,7 @@ pub async fn examine(client: &Client, place: &ExamineOptions) -> Facts {
             .await,
         node_service: fetcher.get("", "Service", ours, &node_service).await,
         configuration: fetcher.get("", "ConfigMap", ours, &place.name).await,
-        backlogs: fetcher.backlogs(&pods).await,
+        report: fetcher.leader_report(&pods).await,
         caches,
         pods,
         events: fetcher.list("", "Event", ours, &warnings).await,
@@ -166,8 +163,8 @@ impl Fetcher<'_> {
         Ok(with_timeout(api.list(&ListParams::default())).await?.items)
     }
 
-    /// Returns the backlogs of the leader among `pods`.
-    async fn backlogs(&self, pods: &Fetched<Vec<DynamicObject>>) -> Fetched<Vec<BacklogReport>> {
+    /// Returns the report of the leader among `pods`.
+    async fn leader_report(&self, pods: &Fetched<Vec<DynamicObject>>) -> Fetched<CacheReport> {
         let is_proxy = |pod: &&DynamicObject| {
             let component = pod.labels().get("app.kubernetes.io/component");
             component.is_some_and(|name| name == "proxy")
@@ -177,11 +174,9 @@ impl Fetcher<'_> {
         let mut failure = FetchError::Missing;
         for report in join_all(proxies.map(|pod| self.report(pod))).await {
             match report {
-                Ok(CacheReport {
-                    closed: None | Some(ClosedReason::NoNode),
-                    write_back,
-                    ..
-                }) => return Ok(write_back),
+                Ok(report) if matches!(report.closed, None | Some(ClosedReason::NoNode)) => {
+                    return Ok(report);
+                }
                 Ok(_) => {}
                 Err(error) => failure = error,
             }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use infinicache_wire::write_back::BacklogReport;
+use infinicache_wire::cache_report::CacheReport;
 use kube::api::DynamicObject;
 use serde_json::Value;
 
@@ -71,8 +71,8 @@ pub struct Facts {
     pub events: Fetched<Vec<DynamicObject>>,
     /// The result of waking each node that has a URL, by node name.
     pub wakes: BTreeMap<String, WakeOutcome>,
-    /// The backlogs in the leader's report.
-    pub backlogs: Fetched<Vec<BacklogReport>>,
+    /// The leader's report.
+    pub report: Fetched<CacheReport>,
     /// The caches that an operator manages, if the proxy's Deployment does not exist.
     pub caches: Vec<DynamicObject>,
 }

@@ -16,6 +16,7 @@ use crate::{
         hosts::SURVIVES_HOST,
         links::{LINKS_ENCRYPTED, SWITCHING},
         losses::{DATA_LOST, OBJECTS_LOST, RESTARTED_EMPTY},
+        origins::ORIGINS_REACHABLE,
         preloaded::{PRELOAD_FAILED, PRELOADED},
         ready::WAKING,
         write_back::{UNFLUSHED_LOST, WRITE_BACK},
@@ -105,7 +106,9 @@ fn is_warning(condition: &Condition) -> bool {
     match &*condition.type_ {
         "Ready" => condition.status != "True" && condition.reason != WAKING,
         "Stalled" | "Degraded" | "Full" => condition.status == "True",
-        STORE_REACHABLE | SURVIVES_HOST | WRITE_BACK => condition.status == "False",
+        ORIGINS_REACHABLE | STORE_REACHABLE | SURVIVES_HOST | WRITE_BACK => {
+            condition.status == "False"
+        }
         LOCAL_READS => condition.reason == KUBERNETES_TOO_OLD,
         LINKS_ENCRYPTED => condition.status == "False" && condition.reason != SWITCHING,
         PRELOADED => condition.reason == PRELOAD_FAILED,

@@ -5,6 +5,7 @@
 //! - [`health`]: the `Degraded`, `Full` and `StoreReachable` conditions;
 //! - [`hosts`], [`fronts`], [`preloaded`]: `SurvivesHostFailure`, `LocalReads` and `Preloaded`;
 //! - [`write_back`], [`links`]: `WriteBack` and `LinksEncrypted`;
+//! - [`origins`]: `OriginsReachable`;
 //! - [`losses`]: loss totals and the `DataLost` condition;
 //! - [`freshness`]: the timestamp of the status;
 //! - [`figures`]: frequently changing statistics;
@@ -19,6 +20,7 @@ pub mod health;
 pub mod hosts;
 pub mod links;
 pub mod losses;
+pub mod origins;
 pub mod preloaded;
 pub mod ready;
 pub mod stalled;
@@ -54,6 +56,7 @@ impl View<'_> {
                 Some(hosts::survives_host(self)),
                 fronts::local_reads(self),
                 preloaded::preloaded(self),
+                origins::origins_reachable(self),
                 write_back::write_back(self),
                 links::links_encrypted(self),
             ])

@@ -287,7 +287,8 @@ fn incomplete(report: &CacheReport) -> String {
             escape(failure)
         )
     };
-    preloads.chain(&report.pin_failures).map(line).collect()
+    let others = report.pin_failures.iter().chain(&report.origin_failures);
+    preloads.chain(others).map(line).collect()
 }
 
 fn redundancy(report: &CacheReport) -> String {

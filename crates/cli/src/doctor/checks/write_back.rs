@@ -15,8 +15,8 @@ pub(super) fn backlogs(facts: &Facts) -> Vec<Finding> {
             .as_ref()
             .is_ok_and(|object| object.data.to_string().contains("write=back"))
     };
-    match &facts.backlogs {
-        Ok(backlogs) => backlogs.iter().flat_map(backlog).collect(),
+    match &facts.report {
+        Ok(report) => report.write_back.iter().flat_map(backlog).collect(),
         Err(error)
             if mentions_write_back(&facts.proxy) || mentions_write_back(&facts.configuration) =>
         {

@@ -92,6 +92,7 @@ async fn data_loss_store_failure_and_staleness_are_bad() {
         ["DataLost", "True", "ObjectsLost"],
         ["DataLost", "True", "RestartedEmpty"],
         ["StoreReachable", "False", "StoreFails"],
+        ["OriginsReachable", "False", "OriginFails"],
         ["WriteBack", "False", "UnflushedLost"],
         ["WriteBack", "False", "UnflushedEndangered"],
         ["WriteBack", "False", "FlushFails"],

@@ -63,6 +63,16 @@ async fn each_problem_of_a_backlog_is_a_finding() {
 }
 
 #[tokio::test]
+async fn failing_origin_is_bad() {
+    let mut cluster = with_backlog(json!({}));
+    let report = json!({ "origin_failures": { "ckpt/*": "no such bucket" } });
+    cluster.has(&report_of("leader"), report);
+    cluster
+        .complains("bad origin of ckpt/*: the last read failed: no such bucket")
+        .await;
+}
+
+#[tokio::test]
 async fn unreadable_report_matters_only_with_write_back() {
     let mut cluster = with_backlog(json!({}));
     cluster.refuses(&report_of("leader"), 403);

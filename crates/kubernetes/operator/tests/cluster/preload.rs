@@ -59,6 +59,27 @@ async fn condition_waits_for_every_entry_of_the_spec() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn failing_origin_has_a_condition_without_any_entry() {
+    let world = World::new();
+    apply(&world, json!({})).await;
+    let failures = json!({ "data/*": "no such bucket" });
+    world.report("media", json!({ "origin_failures": failures }));
+    world.reconcile("media").await.unwrap();
+    assert_eq!(
+        world.condition("media", "OriginsReachable").unwrap(),
+        [
+            "False",
+            "OriginFails",
+            "the last read of data/* failed: no such bucket"
+        ]
+    );
+    assert_eq!(world.warnings(), ["OriginFails"]);
+    world.report("media", json!({ "origin_failures": {} }));
+    world.reconcile("media").await.unwrap();
+    assert_eq!(world.condition("media", "OriginsReachable"), None);
+}
+
+#[tokio::test(start_paused = true)]
 async fn unfinished_entry_prevents_and_ends_hibernation() {
     let world = World::new();
     world.start_doormen(1);
