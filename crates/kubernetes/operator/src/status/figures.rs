@@ -181,7 +181,9 @@ pub(super) fn throttled(
     let figures = std::mem::replace(&mut status.figures, before.figures.clone());
     // Statistics of a leader that is gone are stale, so they are cleared immediately.
     let is_known = figures.figures_at.is_some() || before.figures.figures_at.is_none();
-    if status == *before && is_known && (is_recent || is_same) {
+    // Without a leader, only the status says that the nodes must be kept awake.
+    let starts_keeping = figures.kept.is_some() && before.figures.kept.is_none();
+    if status == *before && is_known && !starts_keeping && (is_recent || is_same) {
         return status;
     }
     if !is_same {

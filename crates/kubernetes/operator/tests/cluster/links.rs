@@ -13,7 +13,8 @@ fn tls() -> Value {
 
 async fn created_with(access: Value) -> World {
     let world = World::new();
-    world.add_in(Some("acme"), Kind::SECRET, "tls", json!({}));
+    let data = json!({ "tls.crt": "eA==", "tls.key": "eA==" });
+    world.add_in(Some("acme"), Kind::SECRET, "tls", json!({ "data": data }));
     world.report("media", json!({ "wanted_nodes": 3 }));
     change(&world, access, 0).await;
     world

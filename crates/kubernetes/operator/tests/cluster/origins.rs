@@ -44,7 +44,8 @@ async fn settings_reach_the_proxies_and_each_key_is_mounted_once() {
     world.run("media", 3, 1).await;
     let [_, _, message] = world.condition("media", "Stalled").unwrap();
     assert!(message.contains("keys"), "{message}");
-    let keys = json!({ "metadata": { "name": "keys" }, "data": {} });
+    let data = json!({ "minio": "eA==", "token": "eA==", "headers": "eA==" });
+    let keys = json!({ "metadata": { "name": "keys" }, "data": data });
     world.api.state().store.add(key(Kind::SECRET, "keys"), keys);
     world.settle("media").await;
 

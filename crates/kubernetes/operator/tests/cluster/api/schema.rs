@@ -5,13 +5,16 @@
 use std::{collections::BTreeSet, sync::LazyLock};
 
 use infinicache_operator::resource::{CacheSpec, crd};
-use kube_cel::{Validator, apply_defaults};
+use kube_cel::{CompiledSchema, Validator, apply_defaults, compile_schema};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 /// The schema of a `Cache`.
 static SCHEMA: LazyLock<Value> =
     LazyLock::new(|| crd::definition()["spec"]["versions"][0]["schema"]["openAPIV3Schema"].take());
+
+/// Its rules, whose compilation would dominate the time of a test.
+static RULES: LazyLock<CompiledSchema> = LazyLock::new(|| compile_schema(&SCHEMA));
 
 /// The names and specs that have passed validation.
 static VALID: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
@@ -22,10 +25,10 @@ pub(crate) fn admit(mut document: Value) -> Result<Value, String> {
     let document = apply_defaults(&SCHEMA, &document);
     let mut wrong = Vec::new();
     check(&SCHEMA, &document, "", &mut wrong);
-    // Compiling the rules dominates the time of a test, and none of them depends on the status.
+    // None of the rules depends on the status.
     let checked = json!([document["metadata"]["name"], document["spec"]]).to_string();
     let is_known = VALID.lock().contains(&checked);
-    if !is_known && let Err(errors) = Validator::new().validate(&SCHEMA, &document, None) {
+    if !is_known && let Err(errors) = Validator::new().validate_compiled(&RULES, &document, None) {
         let messages = errors.iter().map(|error| {
             let path = &error.field_path;
             let kind = schema_at(path)["type"].as_str().unwrap_or_default();

@@ -50,7 +50,7 @@ pub(super) fn is_done(store: &Store) -> bool {
 }
 
 /// Returns copies of the objects of a kind, so that the caller can modify the store.
-pub(super) fn of_kind(store: &Store, kind: Kind) -> Vec<(Key, Value)> {
+pub(crate) fn of_kind(store: &Store, kind: Kind) -> Vec<(Key, Value)> {
     matching(store, kind, |_| true)
 }
 
@@ -185,7 +185,7 @@ fn status(spec: &Value, number: u32) -> Value {
     status
 }
 
-/// Replaces old pods once the new ones are ready. A pod does not start if a Secret is missing.
+/// Replaces old pods once the new ones are ready. A pod does not start if a Secret or a key is missing.
 fn roll_out(store: &mut Store, at: &Key, mut deployment: Value, replicas: u64) {
     let name = at.1.clone();
     let template = deployment["spec"]["template"].clone();
@@ -207,7 +207,11 @@ fn roll_out(store: &mut Store, at: &Key, mut deployment: Value, replicas: u64) {
     let sources = &template["spec"]["volumes"][0]["projected"]["sources"];
     let has_secrets = sources.as_array().into_iter().flatten().all(|source| {
         let secret = &source["secret"];
-        let is_there = |name: &str| store.objects.contains_key(&key(Kind::SECRET, name));
+        let entry = secret["items"][0]["key"].as_str().unwrap_or_default();
+        let is_there = |name: &str| {
+            let found = store.objects.get(&key(Kind::SECRET, name));
+            found.is_some_and(|found| found["data"][entry].is_string())
+        };
         secret["optional"] == true || secret["name"].as_str().is_none_or(is_there)
     });
     if has_secrets {

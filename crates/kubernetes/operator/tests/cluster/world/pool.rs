@@ -129,7 +129,7 @@ impl Pool {
     }
 
     /// Records in the Lease whether the nodes hold data.
-    fn update_witness(&self, cache: &str, store: &mut Store) {
+    pub(crate) fn update_witness(&self, cache: &str, store: &mut Store) {
         let key = super::key(Kind::LEASE, &format!("{cache}-proxy"));
         let Some(mut lease) = store.objects.get(&key).cloned() else {
             return;
@@ -243,7 +243,7 @@ fn key_in_use(cache: &str, store: &Store) -> String {
 }
 
 /// Returns the name of a cache's first ready proxy pod.
-fn proxy(store: &Store, cache: &str) -> Option<String> {
+pub(crate) fn proxy(store: &Store, cache: &str) -> Option<String> {
     let is_it = |pod: &Value| {
         let labels = &pod["metadata"]["labels"];
         labels[CACHE] == cache
@@ -255,7 +255,7 @@ fn proxy(store: &Store, cache: &str) -> Option<String> {
 }
 
 /// Returns the ready nodes that have the pool label.
-fn listed(store: &Store, cache: &str) -> BTreeMap<String, Value> {
+pub(crate) fn listed(store: &Store, cache: &str) -> BTreeMap<String, Value> {
     let nodes = [Kind::NODE, Kind::DEPLOYMENT]
         .into_iter()
         .flat_map(|it| of_kind(store, it));
