@@ -131,6 +131,7 @@ pub(crate) fn swarm(directed: Directed) -> Swarm {
         | Directed::ParkedExpiry => store::swarm("0s"),
         Directed::BacklogGrowth
         | Directed::BacklogDrain
+        | Directed::BacklogResize
         | Directed::BacklogRepair
         | Directed::BacklogDemotion
         | Directed::BacklogLoss => backlog_hosts::swarm(directed),
@@ -228,6 +229,7 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::IdleBacklog => hosts::play(world, write_back::idle(world.clone())).await,
         Directed::BacklogGrowth => hosts::play(world, backlog_hosts::growth(world.clone())).await,
         Directed::BacklogDrain => hosts::play(world, backlog_hosts::drain(world.clone())).await,
+        Directed::BacklogResize => hosts::play(world, backlog_hosts::resize(world.clone())).await,
         Directed::BacklogRepair => hosts::play(world, backlog_hosts::repair(world.clone())).await,
         Directed::BacklogDemotion => {
             hosts::play(world, backlog_hosts::demotion(world.clone())).await;

@@ -119,13 +119,14 @@ pub(crate) fn start_node(world: &Arc<World>, name: usize) -> Instance {
         }
     }
     info!(instance = id, name, "the platform starts a node");
+    let memory = world.state().new_node_memory;
     let flags = [
         "node".to_owned(),
         format!("--name={}", name_of(name)),
         format!("--port={WAKES}"),
         format!("--listen-address={address}"),
         "--direct-port=9000".into(),
-        format!("--memory={}B", world.swarm.node_memory),
+        format!("--memory={}B", memory.unwrap_or(world.swarm.node_memory)),
         format!("--secret={SECRET}"),
         format!("--pod=pod-{id}"),
         format!("--drain={}", world.swarm.drain),

@@ -253,6 +253,11 @@ pub const RULES: &[Rule] = &[
         "a node rejects a client's unit that arrives after its chunk was freed",
     ),
     rule(
+        "full_successor_is_passed",
+        Directed::BacklogResize,
+        "a chunk that is never evicted goes to another node if the successor of its own has no room",
+    ),
+    rule(
         "given_up_is_removed",
         Directed::SecondAttempt,
         "a write that is aborted after a Finish was sent has a tombstone until its chunks are removed",

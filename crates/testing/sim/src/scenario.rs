@@ -344,6 +344,8 @@ pub enum Directed {
     BacklogGrowth,
     /// The nodes of one host drain under a backlog, and then another host dies.
     BacklogDrain,
+    /// Nodes with a backlog are replaced by ones that are too small for it.
+    BacklogResize,
     /// One host after another dies under a backlog.
     BacklogRepair,
     /// A policy sends a backlog to a class whose nodes share a host.
@@ -457,6 +459,7 @@ impl Directed {
         Self::BacklogOnHosts,
         Self::BacklogGrowth,
         Self::BacklogDrain,
+        Self::BacklogResize,
         Self::BacklogRepair,
         Self::BacklogDemotion,
         Self::BacklogLoss,
@@ -491,6 +494,7 @@ impl Directed {
                 | Self::BacklogOnHosts
                 | Self::BacklogGrowth
                 | Self::BacklogDrain
+                | Self::BacklogResize
                 | Self::BacklogRepair
                 | Self::BacklogDemotion
                 | Self::BacklogLoss
@@ -619,6 +623,7 @@ impl Directed {
             | Self::BacklogOnHosts
             | Self::BacklogGrowth
             | Self::BacklogDrain
+            | Self::BacklogResize
             | Self::BacklogRepair
             | Self::BacklogDemotion
             | Self::BacklogLoss

@@ -90,6 +90,8 @@ pub(crate) struct WorldState {
     pub(crate) made_runs: u32,
     /// The hosts on which no node can start.
     pub(crate) dead_hosts: BTreeSet<char>,
+    /// The capacity of the nodes that start from now on, unless it is that of the swarm.
+    pub(crate) new_node_memory: Option<u64>,
     /// True if new proxies get `--survive-host`.
     pub(crate) survives_host: bool,
     /// Current partitions, as (proxy ID, node index).

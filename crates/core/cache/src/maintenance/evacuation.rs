@@ -10,8 +10,8 @@
 //! objects may evict others to get space, while the rest use only free space. An object whose chunk
 //! was not moved in time becomes degraded.
 //!
-//! An unflushed write always evicts. It is re-encoded if its code is too wide for the nodes or hosts
-//! that stay.
+//! An object that is never evicted always evicts others, and goes to another node if it does not fit on
+//! the successor. An unflushed write is re-encoded if its code is too wide for the nodes or hosts that stay.
 
 use std::{slice, sync::Arc, time::Duration};
 
@@ -30,7 +30,7 @@ use crate::{
     cache::Cache,
     capacity::Share,
     hosts::{counts::HostCounts, protection::Protection},
-    metadata::catalog::{Object, ObjectRef},
+    metadata::catalog::{Object, ObjectRef, retention::Worth},
     repair_queue::{QueueKind, RepairQueue, worker::Worker},
 };
 
@@ -114,8 +114,18 @@ async fn evacuate(cache: &Cache, object: &Arc<Object>) -> Result<u64, Error> {
         {
             return Ok(moved + object.stored_size());
         }
-        let target = target?;
-        reserve_capacity(cache, object, index, &target).await?;
+        let mut target = target?;
+        if let Err(error) = reserve_capacity(cache, object, index, &target).await {
+            // A successor may be smaller than the member that it replaces.
+            if target.node != source.node
+                || !is_kept(cache, object)
+                || fail_point("full_successor_is_passed")
+            {
+                return Err(error);
+            }
+            target = place(cache, object, &source, Some(source.node)).await?;
+            reserve_capacity(cache, object, index, &target).await?;
+        }
         let Some(route) = move_chunk(cache, object, index, &source, target).await? else {
             break;
         };
@@ -230,6 +240,18 @@ async fn target(
     }
     // If the process keeps running, placing on its node would choose `source` again.
     let avoided = (!source.is_draining()).then_some(source.node);
+    place(cache, object, source, avoided).await
+}
+
+/// Chooses a member for a chunk from `source` on a node that has no other, and is not `avoided`.
+async fn place(
+    cache: &Cache,
+    object: &Arc<Object>,
+    source: &Member,
+    avoided: Option<usize>,
+) -> Result<Arc<Member>, Error> {
+    let taken = taken_nodes(&holders(cache, object));
+    let parity = object.code().parity();
     let placed = cache
         .writes()
         .placement
@@ -239,7 +261,12 @@ async fn target(
     target.ok_or_else(|| Error::Unreachable("no node can take the chunk".into()))
 }
 
-/// Reserves space on `target`. Evicts other objects only if `object` is unflushed or was used recently.
+fn is_kept(cache: &Cache, object: &Object) -> bool {
+    cache.metadata().catalog.retention().worth(object) == Worth::Kept
+        || cache.writes().placement.promise(object).is_some()
+}
+
+/// Reserves space on `target`. Evicts other objects only if `object` is never evicted or was used recently.
 async fn reserve_capacity(
     cache: &Cache,
     object: &Arc<Object>,
@@ -254,7 +281,7 @@ async fn reserve_capacity(
     {
         return Ok(());
     }
-    if !object.reference_bit().is_set() && cache.writes().placement.promise(object).is_none() {
+    if !object.reference_bit().is_set() && !is_kept(cache, object) {
         let text = "no free space for a chunk of a cold object";
         return Err(Error::OutOfMemory(text.into()));
     }

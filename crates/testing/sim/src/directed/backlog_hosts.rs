@@ -16,7 +16,7 @@ use crate::{
     draw::{chance, one_of},
     history::{BUCKET, Millis, now},
     pages,
-    platform::{kill_node, leader_client},
+    platform::{kill_node, leader_client, start_node},
     s3::{self, Failure, Upload},
     scenario::Directed,
     swarm::{Size, Swarm},
@@ -47,6 +47,7 @@ pub(super) fn swarm(directed: Directed) -> Swarm {
             disks: 3,
             ..on("abcabcddd")
         },
+        Directed::BacklogResize => on("abcabcabc"),
         Directed::BacklogLoss => on("abcabc"),
         // Without one host, the first has too few nodes for 4+2, and the second too few hosts.
         _ => on(one_of(&["abcabc", "abcabcab"])),
@@ -129,6 +130,26 @@ pub(super) async fn repair(world: Arc<World>) -> Outcome {
     world.state().dead_hosts.clear();
     until_backlog(&world, |backlog| backlog.endangered_objects == 0).await?;
     end_without(&world, 'b').await
+}
+
+/// Chunks of a backlog that do not fit on a node's successor must move to other nodes.
+pub(super) async fn resize(world: Arc<World>) -> Outcome {
+    start(&world).await?;
+    world.state().new_node_memory = Some(WIDE as u64 / 8);
+    let mut nodes = instances(&world);
+    nodes.retain(|node| world.swarm.host(node.name) == Some('c'));
+    for node in nodes {
+        start_node(&world, node.name);
+        // The next wake finds the successor.
+        pause(3_000, 6_000).await;
+        node.term.cancel();
+        pause(DRAIN_MILLIS, DRAIN_MILLIS + 1).await;
+        if node.process.is_alive() {
+            return Err("a node waits for room on its successor".into());
+        }
+    }
+    world.state().new_node_memory = None;
+    end_without(&world, 'c').await
 }
 
 /// A new policy must not move the backlog to a class whose nodes share a host.

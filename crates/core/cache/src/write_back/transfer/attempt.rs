@@ -43,7 +43,7 @@ impl Transfer {
         loop {
             let Some((source, name)) = self.cache.metadata().writable_origin(&self.key.owner)
             else {
-                let text = "the bucket no longer has an origin that accepts writes";
+                let text = "the bucket was removed or renamed, or no longer has an origin that accepts writes; restore it under this name";
                 self.update(|entry| entry.failure = Some(text.into()));
                 pause(&mut failures).await;
                 continue;
