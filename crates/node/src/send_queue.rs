@@ -214,14 +214,14 @@ fn write_some(
     let mut count = outbox.chunks_vectored(&mut slices);
     // `Buf::take` would pass on only 16 slices.
     let last;
-    for index in 0..count {
-        if slices[index].len() >= room {
-            last = slices[index];
-            slices[index] = IoSlice::new(&last[..room]);
+    for (index, slice) in slices[..count].iter_mut().enumerate() {
+        if slice.len() >= room {
+            last = *slice;
+            *slice = IoSlice::new(&last[..room]);
             count = index + 1;
             break;
         }
-        room -= slices[index].len();
+        room -= slice.len();
     }
     let written = ready!(write(Pin::new(writer), context, &slices[..count]))?;
     outbox.advance(written);

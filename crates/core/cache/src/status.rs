@@ -23,6 +23,7 @@ use crate::{
     metadata::{TenantUsage, catalog::KeyCount},
     policies::Policies,
     tiers,
+    write_back::admission::backlog_size,
 };
 
 /// Usage statistics. Counters start at zero when a leader takes over.
@@ -82,7 +83,6 @@ impl Cache {
                 .filter(|node| node.member.is_some() && node.class.is_memory())
         };
         let all = self.metadata().catalog.tally(&Prefix::default());
-        let kept = self.metadata().catalog.kept();
         let last_eviction = self.writes().reservations.since_last_eviction();
         CacheReport {
             closed: self.closed_reason(),
@@ -96,10 +96,7 @@ impl Cache {
             write_back: self.backlog_reports(),
             pinnable_bytes: Some(self.kept().room_bytes),
             kept: Some(self.kept()).filter(|it| it.reserved_bytes > 0 || it.pinned_bytes > 0),
-            kept_size: Some(KeptSize {
-                bytes: kept.bytes,
-                chunk_bytes: kept.footprint,
-            }),
+            kept_size: Some(kept_size(self)),
             degraded_objects: degraded as u64,
             evacuating_objects: queue.intact(parity).min(degraded) as u64,
             epoch: self.settings().epoch.get(),
@@ -282,6 +279,22 @@ impl Cache {
             .workers
             .set(self.transfers().workers() as i64);
     }
+}
+
+/// Returns the size of all that is never evicted.
+fn kept_size(cache: &Cache) -> KeptSize {
+    let usage = cache.metadata().catalog.kept();
+    let mut total = KeptSize {
+        bytes: usage.bytes,
+        chunk_bytes: usage.footprint,
+    };
+    // The catalog counts only the heads of unflushed writes. Eviction spares their extents separately.
+    for backlog in cache.metadata().backlogs.all() {
+        let size = backlog_size(cache, &backlog);
+        total.bytes += size.bytes;
+        total.chunk_bytes += size.chunk_bytes;
+    }
+    total
 }
 
 /// Returns the tolerance of host failures, if there are members and all their hosts are known.

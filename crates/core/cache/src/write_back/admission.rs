@@ -7,7 +7,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use infinicache_host::clock;
-use infinicache_wire::write_back::{BacklogReply, Claim, Purpose, UploadId};
+use infinicache_wire::{
+    NodeClass,
+    cache_report::KeptSize,
+    write_back::{BacklogReply, Claim, Purpose, UploadId},
+};
 use parking_lot::MutexGuard;
 
 use super::{bound::bound, status::Inquiry};
@@ -42,6 +46,19 @@ pub(crate) fn can_go_through(cache: &Cache, owner: &[u8]) -> bool {
     };
     let old_gateway_seen = *backlog.old_gateway_seen.lock();
     old_gateway_seen.is_none_or(|seen| clock::now() >= seen + OPEN_WITHIN)
+}
+
+/// Returns the size of the entries of `backlog`, and that of their chunks with the bucket's current code.
+pub(crate) fn backlog_size(cache: &Cache, backlog: &Backlog) -> KeptSize {
+    let load = ledger(cache, backlog).queued();
+    let prefix = format!("{}/", backlog.bucket);
+    let placement = &cache.writes().placement;
+    let code = placement.code_for(prefix.as_bytes(), NodeClass::Memory, None);
+    let code = code.unwrap_or(cache.settings().code);
+    KeptSize {
+        bytes: load.bytes,
+        chunk_bytes: load.weight * code.width() as u64 / code.data() as u64,
+    }
 }
 
 fn load_of_entry(cache: &Cache, backlog: &Backlog, size: u64) -> Load {

@@ -15,9 +15,9 @@ use crate::{
 /// Returns the size of what the leader never evicts.
 pub(crate) fn size_in(report: &CacheReport) -> KeptSize {
     report.kept_size.unwrap_or_else(|| {
-        // Up to 0.3.0, `kept` includes the backlog, but is only reported beside pins or quotas.
-        let backlog = report.write_back.iter().map(|backlog| backlog.bytes).sum();
-        let bytes = report.kept.map_or(0, |kept| kept.used_bytes).max(backlog);
+        // Leaders up to 0.3.0 report no size of the chunks.
+        let backlog: u64 = report.write_back.iter().map(|backlog| backlog.bytes).sum();
+        let bytes = report.kept.map_or(0, |kept| kept.used_bytes) + backlog;
         KeptSize {
             bytes,
             chunk_bytes: bytes,

@@ -135,6 +135,14 @@ pub(super) async fn repair(world: Arc<World>) -> Outcome {
 /// Chunks of a backlog that do not fit on a node's successor must move to other nodes.
 pub(super) async fn resize(world: Arc<World>) -> Outcome {
     start(&world).await?;
+    // The operator decides by this size whether new nodes have room. The code is 4+2.
+    let kept = report(&world).await?.kept_size.unwrap_or_default();
+    let written = 2 * WIDE as u64;
+    if !(written..written + 1_000).contains(&kept.bytes) || kept.chunk_bytes < written * 3 / 2 {
+        return Err(format!(
+            "a backlog of {written} bytes is reported as {kept:?}"
+        ));
+    }
     world.state().new_node_memory = Some(WIDE as u64 / 8);
     let mut nodes = instances(&world);
     nodes.retain(|node| world.swarm.host(node.name) == Some('c'));

@@ -158,6 +158,11 @@ impl Ledger {
         }
     }
 
+    /// Returns the load of the entries.
+    pub(crate) fn queued(&self) -> Load {
+        self.queued.all
+    }
+
     /// Returns whether the entries stay within `bound` and its allowance if one of `load` is added.
     pub(crate) fn may_append(&self, load: Load, bound: Load) -> bool {
         let mut sums = self.queued;
