@@ -5,7 +5,7 @@
 //! - [`health`]: the `Degraded`, `Full` and `StoreReachable` conditions;
 //! - [`hosts`], [`fronts`], [`preloaded`]: `SurvivesHostFailure`, `LocalReads` and `Preloaded`;
 //! - [`write_back`], [`links`]: `WriteBack` and `LinksEncrypted`;
-//! - [`origins`]: `OriginsReachable`;
+//! - [`origins`]: the `OriginsReachable` condition;
 //! - [`losses`]: loss totals and the `DataLost` condition;
 //! - [`freshness`]: the timestamp of the status;
 //! - [`figures`]: frequently changing statistics;

@@ -14,6 +14,10 @@ use crate::{
 };
 
 /// A reader that streams a value from any tier.
+#[expect(
+    clippy::large_enum_variant,
+    reason = "the large variant is that of almost every read, so a box would only add an allocation"
+)]
 pub enum TieredReader {
     /// Reads one object from the nodes.
     Nodes(ObjectReader),
