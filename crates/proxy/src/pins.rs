@@ -221,8 +221,15 @@ impl PinKeeper {
 
     async fn refresh(&self, pin: &mut Pin, progress: &Progress<'_>) -> Result<()> {
         let was_throttled = pin.delay == Some(PinDelay::Throttled);
-        let (content, mut failures) =
-            Content::list(self, &pin.name, &pin.platform, was_throttled).await?;
+        let (content, mut failures) = Content::list(
+            &self.sources,
+            &self.cache,
+            &self.store,
+            &pin.name,
+            &pin.platform,
+            was_throttled,
+        )
+        .await?;
         let bytes = content.bytes();
         let cached = content.cached_bytes();
         progress.update(cached, bytes);

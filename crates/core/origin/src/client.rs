@@ -16,6 +16,7 @@ use tracing::debug;
 use crate::{
     error::OriginError,
     health::Health,
+    kind::Kind,
     limiter::{Limiter, MAX_PAUSE, Slot, THROTTLE_TIMEOUT},
     metrics::OriginMetrics,
     object::Priority,
@@ -41,22 +42,6 @@ const MAX_REPORTED_WAIT: Duration = Duration::from_secs(3600);
 
 /// How often one request may be told to pause, even while others succeed.
 const MAX_PAUSES: u32 = 40;
-
-/// The kind of an origin, which determines how far its responses are trusted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
-    Web,
-    Hub,
-    Store,
-    Directory,
-}
-
-impl Kind {
-    /// Returns whether this crate makes the ETags, so that they are known to follow the bytes.
-    pub(crate) fn has_own_etags(self) -> bool {
-        matches!(self, Self::Hub | Self::Directory)
-    }
-}
 
 /// Marks a 503 to a request that continues a download or a listing, if its document shows that it is no outage.
 #[derive(Clone, Copy)]

@@ -17,8 +17,8 @@ use infinicache_host::clock;
 use twox_hash::XxHash3_64;
 
 use crate::{
-    client::Kind,
     error::OriginError,
+    kind::Kind,
     object::{Access, ObjectInfo},
     version::Revision,
 };

@@ -13,7 +13,7 @@
 //! - `upload_checksum`, `upload_error`: what protects an upload, and what became of it;
 //! - `listing_cache`: answers listings from earlier ones;
 //! - `body`, `gzip`: a stream of one version, across any number of connections;
-//! - `negotiate`, `head`, `quirks`: finds a request that the origin answers usefully;
+//! - `negotiate`, `head`, `kind`, `quirks`: finds a request that the origin answers usefully;
 //! - `client`, `health`, `limiter`, `rate_limit`: retries, timeouts and the concurrency limit;
 //! - [`source`]: a single request, implemented by `web`, `store`, `directory` and the simulation;
 //! - `hub`, [`headers`]: the files and listings of a Hugging Face repository, on top of `web`;
@@ -50,6 +50,7 @@ pub mod http;
 mod hub;
 mod hub_name;
 pub mod json;
+mod kind;
 mod limiter;
 pub mod link;
 mod list_document;

@@ -6,9 +6,10 @@ use std::ops::Range;
 use hyper::StatusCode;
 
 use crate::{
-    client::{Attempts, Client, Kind, Reply},
+    client::{Attempts, Client, Reply},
     error::OriginError,
     head::Head,
+    kind::Kind,
     object::{Access, ObjectInfo, Priority, Revalidation},
     source::Request,
     version::Revision,

@@ -10,12 +10,13 @@ use infinicache_host::{boxed, clock};
 
 use crate::{
     body::{Body, Transfer},
-    client::{Attempts, Client, Kind},
+    client::{Attempts, Client},
     config::{OriginConfig, OriginSettings},
     directory::Directory,
     error::OriginError,
     http::HttpPool,
     hub::{HubFiles, HubTree},
+    kind::Kind,
     metrics::OriginMetrics,
     negotiate,
     object::{Access, ObjectInfo, ReadRequest, Revalidation},

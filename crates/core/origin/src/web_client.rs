@@ -15,13 +15,14 @@ use parking_lot::Mutex;
 use url::Url;
 
 use crate::{
-    client::{Attempts, Client, Kind, Reply},
+    client::{Attempts, Client, Reply},
     config::OriginSettings,
     error::OriginError,
     gzip::Gunzip,
     head::{self, Head},
     hosts::HostPattern,
     http::HttpPool,
+    kind::Kind,
     metrics::OriginMetrics,
     options::{CONCURRENCY, OriginOptions},
     source::{Request, Response, Source},

@@ -27,10 +27,9 @@ use tokio::{sync::watch::Sender, time};
 pub use self::activator::Activator;
 use self::{
     activator::Routes,
-    cluster::{Cluster, ResourceKind},
+    cluster::{Cluster, ResourceKind, Running},
     lease::LeaseWitness,
     pod::Deadlines,
-    retention::Running,
 };
 use crate::{
     config::{Discovery, NodeRuntime},

@@ -4,7 +4,7 @@
 //! for clients follow the pods that serve now.
 
 use crate::{
-    desired::{Desired, access::ClientTls},
+    desired::{ClientTls, Desired},
     kinds::Kind,
     observed::{Observed, ObservedPod, has_tls},
     plan::endpoints::fronts_serve,

@@ -37,7 +37,7 @@ use kube::{Resource, ResourceExt, api::DynamicObject};
 
 pub use self::part::CachePart;
 pub(crate) use self::tiers::POLICIES;
-use self::{access::ClientTls, tiers::TierSettings};
+use self::tiers::TierSettings;
 use crate::{
     features::ClusterFeatures,
     kinds::Kind,
@@ -96,6 +96,15 @@ pub struct Desired<'a> {
     tiers: TierSettings,
     /// The environment variables for the buckets and mirrors.
     http_variables: Map,
+}
+
+/// What the pods of a cache serve to clients, which differs from the spec until they are replaced.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ClientTls {
+    /// True if the addresses for clients use TLS.
+    pub(crate) is_published: bool,
+    /// True while some pods have another setting than the spec.
+    pub(crate) is_switching: bool,
 }
 
 /// A spec error that the schema's validation rules cannot detect.

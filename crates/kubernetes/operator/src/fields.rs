@@ -116,10 +116,9 @@ impl Desired<'_> {
 
 /// Calls `visit` with the path and the value of each reference to a Secret in `value`.
 fn find_references(value: &Value, path: &str, visit: &mut impl FnMut(&str, &Value)) {
+    let is_reference = path.to_lowercase().ends_with("secretref") || path.contains(".pullSecrets[");
     match value {
-        Value::Object(_) if path.ends_with("ecretRef") || path.contains(".pullSecrets[") => {
-            visit(path, value);
-        }
+        Value::Object(_) if is_reference => visit(path, value),
         Value::Object(fields) => {
             for (field, value) in fields {
                 find_references(value, &format!("{path}.{field}"), visit);

@@ -20,7 +20,6 @@ use tokio::{sync::Semaphore, time};
 use twox_hash::XxHash3_64;
 
 use super::{
-    PinKeeper,
     failures::{Failures, NoObject, is_refusal},
     throttling::Throttling,
 };
@@ -150,17 +149,13 @@ impl<'a> Content<'a> {
     /// After an attempt that `was_throttled`, it takes the sizes from the listing. Looking up the same objects
     /// again could use up the origin's quota each time.
     pub(super) async fn list(
-        keeper: &'a PinKeeper,
+        sources: &Sources,
+        cache: &'a Cache,
+        store: &'a Store,
         name: &str,
         platform: &str,
         was_throttled: bool,
     ) -> Result<(Self, Failures)> {
-        let PinKeeper {
-            sources,
-            cache,
-            store,
-            ..
-        } = keeper;
         let mut failures = Failures::default();
         let mut content = Self {
             cache,

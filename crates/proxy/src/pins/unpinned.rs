@@ -100,7 +100,15 @@ impl PinKeeper {
         was_throttled: bool,
     ) -> Result<()> {
         let platform = &self.preloads.platform;
-        let (content, mut failures) = Content::list(self, name, platform, was_throttled).await?;
+        let (content, mut failures) = Content::list(
+            &self.sources,
+            &self.cache,
+            &self.store,
+            name,
+            platform,
+            was_throttled,
+        )
+        .await?;
         let bytes = content.bytes();
         progress.update(content.cached_bytes(), bytes);
         content.check_quota()?;

@@ -2,7 +2,7 @@
 
 use hyper::{HeaderMap, StatusCode};
 
-use crate::{client::Kind, error::OriginError, head::Head, json::Json, listing::ListedObject};
+use crate::{error::OriginError, head::Head, json::Json, kind::Kind, listing::ListedObject};
 
 /// The header with the size of a file, in a redirect to a download host.
 pub(super) const LINKED_SIZE: &str = "x-linked-size";

@@ -23,12 +23,12 @@ use super::{
     tree::HubTree,
 };
 use crate::{
-    client::Kind,
     config::OriginSettings,
     error::OriginError,
     head::Head,
     http::HttpPool,
     hub_name::{HubName, PUBLIC_HUB, PUBLIC_HUB_DOWNLOADS},
+    kind::Kind,
     link::lead_or_wait,
     source::{Request, Response, Source, empty_response},
     template::{WebLocation, parse_endpoint},

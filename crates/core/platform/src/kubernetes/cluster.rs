@@ -14,10 +14,12 @@ use super::{
     activator::Routes,
     deployment::Deployment,
     pod::{Deadlines, Pod},
-    retention::Running,
     service::{ServiceError, is_terminating, read_service},
 };
 use crate::observation::{Observation, ObservedService};
+
+/// The Deployment of each revision that has a pod which is not terminating.
+pub(super) type Running = BTreeMap<String, String>;
 
 /// A kind of watched resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,10 +10,7 @@ use k8s_openapi::jiff::Timestamp;
 use kube::api::DynamicObject;
 use serde_json::Value;
 
-use super::{
-    retention::read_owners,
-    service::{read_pod, true_condition},
-};
+use super::service::{read_owners, read_pod, true_condition};
 use crate::observation::ObservedPod;
 
 /// How long a scheduled pod is assumed to be starting. Its status may lag behind its process.

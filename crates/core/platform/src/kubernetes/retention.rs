@@ -4,13 +4,13 @@
 //! after the retention period. In between, it leaves the Deployment alone until the next wake. If this
 //! fails or no proxy leads, the pods just stay for the whole period.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use infinicache_daemon::chain;
 use infinicache_host::backoff::Backoff;
 use kube::{
     ResourceExt,
-    api::{DynamicObject, ListParams, Patch, PatchParams},
+    api::{ListParams, Patch, PatchParams},
 };
 use serde_json::json;
 use tokio::time;
@@ -24,18 +24,6 @@ use super::{
 /// The interval between checks, which grows after failures. A check lists the revisions once, however
 /// many nodes there are, and only while an empty cache has pods.
 const INTERVALS: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_mins(5));
-
-/// The Deployment of each revision that has a pod which is not terminating.
-pub(super) type Running = BTreeMap<String, String>;
-
-/// Returns the names of a pod's Knative revision and Deployment.
-pub(super) fn read_owners(pod: &DynamicObject) -> Option<(String, String)> {
-    let revision = pod.labels().get("serving.knative.dev/revision")?;
-    let suffix = format!("-{}", pod.labels().get("pod-template-hash")?);
-    let mut replica_sets = pod.owner_references().iter();
-    let deployment = replica_sets.find_map(|owner| owner.name.strip_suffix(&suffix))?;
-    Some((revision.clone(), deployment.to_owned()))
-}
 
 impl ClusterWatcher {
     /// Stops the pods of inactive revisions whenever `is_unneeded` returns `true`. Never returns.

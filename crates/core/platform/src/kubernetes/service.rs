@@ -74,6 +74,15 @@ pub(super) fn condition<'a>(
     conditions.find(|it| it["type"] == name && it["status"] == status)
 }
 
+/// Returns the names of a pod's Knative revision and Deployment.
+pub(super) fn read_owners(pod: &DynamicObject) -> Option<(String, String)> {
+    let revision = pod.labels().get("serving.knative.dev/revision")?;
+    let suffix = format!("-{}", pod.labels().get("pod-template-hash")?);
+    let mut replica_sets = pod.owner_references().iter();
+    let deployment = replica_sets.find_map(|owner| owner.name.strip_suffix(&suffix))?;
+    Some((revision.clone(), deployment.to_owned()))
+}
+
 /// Returns whether an object is being deleted.
 pub(super) fn is_terminating(object: &DynamicObject) -> bool {
     object.metadata.deletion_timestamp.is_some()

@@ -24,15 +24,6 @@ pub(crate) const TLS_PORT: u16 = 6390;
 /// The file mode 0440 in decimal: readable only by the owner and the proxy's group.
 const MODE: u32 = 288;
 
-/// What the pods of a cache serve to clients, which differs from the spec until they are replaced.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ClientTls {
-    /// True if the addresses for clients use TLS.
-    pub(crate) is_published: bool,
-    /// True while some pods have another setting than the spec.
-    pub(crate) is_switching: bool,
-}
-
 /// The secret volume of a proxy, and the matching environment variables.
 pub(super) struct ProxyAccess {
     pub(super) volume: Value,

@@ -5,8 +5,7 @@ use kube::ResourceExt;
 
 use crate::{
     desired::Desired,
-    finalizer,
-    names::ALLOW_DATA_LOSS,
+    names::{ALLOW_DATA_LOSS, FINALIZER},
     observed::Observed,
     plan::content::{holds_nothing, is_unused},
     resource::Cache,
@@ -38,7 +37,7 @@ pub(crate) fn is_expected(cache: &Cache) -> bool {
     let was_reported = cache.status.iter().any(|it| it.figures.kept.is_some());
     // The status is up to 30 s old. The finalizer outlasts the removal of a bucket from the spec.
     was_reported
-        || finalizer::is_set(cache)
+        || cache.finalizers().iter().any(|name| name == FINALIZER)
         || cache.spec.has_evict_never()
         || cache.spec.preload.iter().flatten().any(|entry| entry.pin)
 }
