@@ -82,6 +82,12 @@ async fn operator_uses_exactly_its_permissions() {
         spec(json!({ "nodes": { "max": 6 }, "idle": idle })),
     );
     until(&world, "the cache serves", serves).await;
+    // The last node is created once the first pods of the others have ended. The model ages objects by
+    // changing their timestamps, which no watch reports, so the operator has to read them again.
+    world.pass(1_000);
+    world.edit_cache("media", |cache| {
+        cache["metadata"]["annotations"]["aged"] = json!("true");
+    });
     until(&world, "all nodes exist", || {
         world.names(Kind::NODE).len() == 6
     })
