@@ -67,7 +67,11 @@ pub(super) fn swarm(directed: Directed) -> Swarm {
             dead_after: "10s",
             ..on("aaaaabb", 2)
         },
-        Directed::AddedHosts => on("aaaaaabbcc", 4),
+        Directed::AddedHosts => Swarm {
+            // Four nodes cannot start. A lone proxy waits this long for them, since they may be members.
+            dead_after: "20s",
+            ..on("aaaaaabbcc", 4)
+        },
         Directed::GrowthOnHosts => Swarm {
             is_elastic: true,
             node_memory: 1 << 20,
