@@ -115,16 +115,15 @@ async fn evacuate(cache: &Cache, object: &Arc<Object>) -> Result<u64, Error> {
             return Ok(moved + object.stored_size());
         }
         let mut target = target?;
-        if let Err(error) = reserve_capacity(cache, object, index, &target).await {
-            // A successor may be smaller than the member that it replaces.
-            if target.node != source.node
-                || !is_kept(cache, object)
-                || fail_point("full_successor_is_passed")
-            {
+        let mut avoided = Vec::from_iter((!source.is_draining()).then_some(source.node));
+        while let Err(error) = reserve_capacity(cache, object, index, &target).await {
+            // Successors may be smaller than the members that they replace, and placement would choose the
+            // same one again. It fails once no node is left.
+            if !is_kept(cache, object) || fail_point("full_successor_is_passed") {
                 return Err(error);
             }
-            target = place(cache, object, &source, Some(source.node)).await?;
-            reserve_capacity(cache, object, index, &target).await?;
+            avoided.push(target.node);
+            target = place(cache, object, &source, &avoided).await?;
         }
         let Some(route) = move_chunk(cache, object, index, &source, target).await? else {
             break;
@@ -240,7 +239,7 @@ async fn target(
     }
     // If the process keeps running, placing on its node would choose `source` again.
     let avoided = (!source.is_draining()).then_some(source.node);
-    place(cache, object, source, avoided).await
+    place(cache, object, source, avoided.as_slice()).await
 }
 
 /// Chooses a member for a chunk from `source` on a node that has no other, and is not `avoided`.
@@ -248,14 +247,14 @@ async fn place(
     cache: &Cache,
     object: &Arc<Object>,
     source: &Member,
-    avoided: Option<usize>,
+    avoided: &[usize],
 ) -> Result<Arc<Member>, Error> {
     let taken = taken_nodes(&holders(cache, object));
     let parity = object.code().parity();
     let placed = cache
         .writes()
         .placement
-        .place(source.class, 1, parity, &taken, avoided.as_slice())
+        .place(source.class, 1, parity, &taken, avoided)
         .await?;
     let target = placed.into_iter().next();
     target.ok_or_else(|| Error::Unreachable("no node can take the chunk".into()))
