@@ -1,7 +1,7 @@
 //! Reads the API for the reconciles of one cache, and remembers the responses.
 //!
 //! A reconcile that uses remembered responses may only conclude that there is nothing to do. Before it
-//! changes anything it calls [`Reader::require_fresh`], which makes it start over with new reads.
+//! changes anything it calls `Reader::require_fresh`, which makes it start over with new reads.
 
 use std::{collections::BTreeMap, sync::Arc};
 
