@@ -90,7 +90,7 @@ impl Record {
     /// The first character of a validator by which separately fetched ranges can be combined.
     pub const STRONG: char = 'R';
 
-    /// The same for a validator that has more than the ETag, which then follows a space.
+    /// The prefix of a strong validator that has more than the ETag, which then follows a space.
     pub const STRONG_REVISED: char = 'V';
 
     /// Returns the record of an object that was [declared](FetchRequest::Declare).

@@ -112,7 +112,7 @@ pub enum Purpose {
 pub struct Hold {
     /// The version from which the claim lasts for another [`CLAIM_LIFETIME`].
     pub since: Version,
-    /// What has happened since the previous confirmation.
+    /// Whether another write may have overtaken the claim since its previous confirmation.
     pub continuity: Continuity,
 }
 

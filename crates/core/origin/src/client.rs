@@ -65,7 +65,7 @@ pub(crate) struct Client {
     pub(crate) health: Health,
     /// The time of the last timeout or throttled request, or the end of its pause.
     pub(crate) overloaded_until: Mutex<Option<Instant>>,
-    /// The same for throttled requests alone.
+    /// The time of the last throttled request, or the end of its pause.
     pub(crate) throttled_until: Mutex<Option<Instant>>,
     /// The memory for bodies that wait for their MD5.
     pub(crate) held_bytes: tokio::sync::Semaphore,

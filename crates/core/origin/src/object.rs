@@ -14,8 +14,8 @@ pub struct ObjectInfo {
     pub etag: Option<String>,
     /// The time of the last change, in Unix seconds.
     pub last_modified: Option<u64>,
-    /// What tells this version from others with the same ETag. It is empty for a directory and a hub,
-    /// whose ETags this crate makes.
+    /// The time and ID that distinguish versions with the same ETag. It is empty for a directory and a
+    /// hub, whose ETags this crate makes.
     pub revision: Revision,
     /// The media type.
     pub content_type: Option<String>,

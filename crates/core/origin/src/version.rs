@@ -12,7 +12,7 @@ const MIN_HASH_DIGITS: usize = 15;
 /// The MD5 of no bytes, which some servers send for objects that they have not hashed.
 const EMPTY_MD5: &str = "d41d8cd98f00b204e9800998ecf8427e";
 
-/// What a server says about a version, besides its ETag and size.
+/// The time and ID that a server reports for a version, besides its ETag and size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Revision {
     /// The time of the last change, in Unix seconds.

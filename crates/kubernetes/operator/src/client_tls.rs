@@ -1,4 +1,4 @@
-//! Decides whether clients are told to use TLS, without I/O.
+//! Decides whether the published addresses use TLS, without I/O.
 //!
 //! The spec says what new pods will serve. These may take minutes to start, or never do, so the addresses
 //! for clients follow the pods that serve now.

@@ -71,7 +71,7 @@ pub struct Desired<'a> {
     pub features: ClusterFeatures,
     /// The encryption of links that proxies and fronts get now. It is off until it is set.
     pub links: LinkEncryption,
-    /// What the pods serve to clients. It follows the spec until it is set.
+    /// Whether the pods serve TLS to clients. It follows the spec until it is set.
     pub(crate) client_tls: ClientTls,
     /// The number of unschedulable node pods that the disruption budget ignores. It is 0 until it is set.
     pub ignored_pods: usize,
@@ -98,7 +98,7 @@ pub struct Desired<'a> {
     http_variables: Map,
 }
 
-/// What the pods of a cache serve to clients, which differs from the spec until they are replaced.
+/// The TLS setting of a cache's running pods, which differs from the spec until they are replaced.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ClientTls {
     /// True if the addresses for clients use TLS.

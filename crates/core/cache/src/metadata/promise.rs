@@ -27,7 +27,7 @@ struct PromiseState {
     is_abandoned: bool,
 }
 
-/// What is known about whether anyone still waits for a command.
+/// The sender of a command, and whether it still waits for the reply.
 #[derive(Clone, Debug, Default)]
 pub(crate) enum Requester {
     /// It cannot give up unnoticed, or had not when the command got its locks.
