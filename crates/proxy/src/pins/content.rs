@@ -134,10 +134,18 @@ pub(super) fn classify(error: &anyhow::Error) -> PinState {
         Some(WarmError::NoMatch(_)) => true,
         _ => error.is::<NoObject>(),
     };
+    let is_denied = match error.downcast_ref() {
+        Some(WarmError::Status(status, _)) => matches!(status.as_u16(), 401 | 403),
+        _ => false,
+    };
     if is_missing {
         PinState::NotFound(format!("{error:#}"))
     } else if error.is::<NoRoom>() {
         PinState::NoRoom(error.to_string())
+    } else if is_denied {
+        PinState::Failed(format!(
+            "{error:#}; pins do not use your own token: give the --mirror a credentials-file that has access"
+        ))
     } else {
         PinState::Failed(format!("{error:#}"))
     }

@@ -37,6 +37,8 @@ pub(crate) struct ServerStats {
     /// Bytes that values and their parity occupy on the nodes, out of `capacity_bytes`.
     pub(crate) used_bytes: u64,
     pub(crate) capacity_bytes: u64,
+    /// Bytes of large values that fit once the pool has grown to its maximum.
+    pub(crate) max_content_bytes: u64,
     /// Resident set size of this process.
     pub(crate) resident_bytes: u64,
     /// Number of nodes in each state, by the pool's name for the state.

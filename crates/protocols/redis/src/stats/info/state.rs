@@ -191,6 +191,7 @@ pub(super) fn tiers(report: &InfoReport<'_>, lines: &mut Lines) {
         lines.put("backup_lag_seconds", store.lag_seconds);
     }
     lines.put("parked_keys", stats.parked);
+    lines.put("max_content_bytes", stats.max_content_bytes);
     let origins = &stats.origins;
     for (name, count) in [
         ("hot_cache_bytes", stats.hot_cache.bytes),
