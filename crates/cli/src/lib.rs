@@ -18,6 +18,7 @@
 //! - [`connect`]: connects the other commands to a cache;
 //! - [`key`] and [`listing`]: keys as arguments and output, and the keys under a prefix;
 //! - [`origins`]: which of those have an origin;
+//! - [`name`]: what an argument names;
 //! - [`transfer`] and [`directory`]: uploads and downloads of one file, and of a whole tree;
 //! - [`pipe`] and [`destination`]: the input and output files of a transfer;
 //! - `doctor`: diagnoses a cache on a cluster (feature `kubernetes`);
@@ -44,6 +45,7 @@ pub mod kubeconfig;
 pub mod launcher;
 pub mod leash;
 pub mod listing;
+pub mod name;
 pub mod origins;
 pub mod pipe;
 mod port;

@@ -36,7 +36,7 @@ mod fill;
 pub mod fuzzing;
 mod hub;
 mod manifest;
-mod name;
+pub(crate) mod name;
 mod options;
 mod patterns;
 mod resolve;

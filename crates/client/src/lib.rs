@@ -33,6 +33,7 @@ pub use buckets::{
 pub use cache_store::CacheStore;
 #[doc(hidden)]
 pub use deprecated::*;
+pub use directory::name::{Name, ObjectName, Repository};
 pub use download::Download;
 pub use error::{Error, ErrorKind};
 pub use handle::Client;

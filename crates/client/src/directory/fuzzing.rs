@@ -66,6 +66,9 @@ fn check_name(text: &str) {
         let is_normal = |component| matches!(component, Component::Normal(_));
         assert!(Path::new(text).components().all(is_normal));
     }
+    if let Ok(name @ (Name::Key(_) | Name::Object(_))) = Name::parse(text) {
+        assert_eq!(Name::parse(name.to_string()).ok(), Some(name));
+    }
     if let Ok(Name::Repository(repository)) = Name::parse(text) {
         // Other processes get this URL, and must find the same directory.
         let Ok(Name::Repository(pinned)) = Name::parse(&repository.url_at("abc")) else {
@@ -97,8 +100,9 @@ fn check_pattern(text: &str) {
 mod tests {
     use proptest::{collection::vec, prelude::*, sample::select, test_runner::RngSeed};
 
-    const PIECES: [&str; 22] = [
+    const PIECES: [&str; 23] = [
         "\n",
+        "\ns3://",
         "\nhf://",
         "/",
         "@",

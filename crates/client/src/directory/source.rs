@@ -66,10 +66,6 @@ impl Source {
         options: DirectoryOptions,
     ) -> Result<Self, Error> {
         let (client, place) = match Name::parse(name)? {
-            Name::Prefix(prefix) => {
-                let fallback = options.bucket_fallback.clone();
-                (client.clone(), Place::Bucket { prefix, fallback })
-            }
             Name::Repository(repository) => {
                 let token = options.hub_token.as_deref();
                 let hub = |url, role| {
@@ -83,6 +79,15 @@ impl Source {
                 };
                 let mirror = client.options().for_mirror(token);
                 (mirror.build([&options.mirror_url])?, place)
+            }
+            other => {
+                let invalid = || {
+                    let text = format!("{name:?}: expected BUCKET[/PREFIX] or hf://OWNER/NAME");
+                    Error::new(ErrorKind::InvalidInput, text)
+                };
+                let prefix = other.object().ok_or_else(invalid)?.to_directory();
+                let fallback = options.bucket_fallback.clone();
+                (client.clone(), Place::Bucket { prefix, fallback })
             }
         };
         Ok(Self(Arc::new(Shared {
