@@ -322,13 +322,21 @@ impl Policies {
         })
     }
 
+    /// Returns each origin, and the pattern of its keys.
+    pub fn origins_by_pattern(&self) -> Vec<(String, Arc<Origin>)> {
+        let table = self.table();
+        let origins = table.iter().filter_map(|(policy, source)| {
+            let origin = source.as_ref()?.origin().clone();
+            Some((format!("{}*", policy.prefix), origin))
+        });
+        origins.collect()
+    }
+
     /// Returns the [failure](Origin::failure) of each origin that has one, by the pattern of its keys.
     pub fn origin_failures(&self) -> BTreeMap<String, String> {
-        let table = self.table();
-        let failures = table.iter().filter_map(|(policy, source)| {
-            let failure = source.as_ref()?.origin().failure()?;
-            Some((format!("{}*", policy.prefix), failure.to_string()))
-        });
+        let origins = self.origins_by_pattern().into_iter();
+        let failures =
+            origins.filter_map(|(keys, origin)| Some((keys, origin.failure()?.to_string())));
         failures.collect()
     }
 

@@ -59,7 +59,7 @@ impl OriginSettings {
     pub fn set(&mut self, name: &str, value: &str) -> Result<(), OriginError> {
         let invalid = |message: &str| Err(OriginError::config(message));
         if value.is_empty() || value.contains(char::is_whitespace) {
-            return invalid("expected a value without spaces");
+            return invalid("expected a value without spaces: write a space in a path as %20");
         }
         match name {
             "origin-endpoint" => {

@@ -20,6 +20,8 @@ pub(crate) struct Health {
 struct Operations {
     has_succeeded: bool,
     failure: Option<OriginError>,
+    /// The error of the last check, which counts until an operation succeeds.
+    check_failure: Option<OriginError>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -60,9 +62,22 @@ impl Health {
         };
     }
 
+    /// Records the result of [`Origin::check`](crate::Origin::check).
+    pub(crate) fn record_check(&self, error: Option<&OriginError>) {
+        self.operations.lock().check_failure = error.cloned();
+    }
+
+    pub(crate) fn has_succeeded(&self) -> bool {
+        self.operations.lock().has_succeeded
+    }
+
     /// See [`Origin::failure`](crate::Origin::failure).
     pub(crate) fn failure(&self) -> Option<OriginError> {
-        self.operations.lock().failure.clone()
+        let operations = self.operations.lock();
+        if operations.has_succeeded || operations.failure.is_some() {
+            return operations.failure.clone();
+        }
+        operations.check_failure.clone()
     }
 
     /// See [`Origin::down_until`](crate::Origin::down_until).
@@ -75,6 +90,20 @@ impl Health {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn failed_check_counts_until_a_check_or_an_operation_succeeds() {
+        let denied = OriginError::Denied(hyper::StatusCode::FORBIDDEN);
+        let health = Health::default();
+        health.record_check(Some(&denied));
+        assert_eq!(health.failure(), Some(denied.clone()));
+        health.record_check(None);
+        assert_eq!(health.failure(), None);
+        // Credentials may allow reads and forbid the check's listing.
+        health.record_operation(None);
+        health.record_check(Some(&denied));
+        assert_eq!(health.failure(), None);
+    }
 
     #[test]
     fn only_failures_for_over_a_second_are_an_outage() {

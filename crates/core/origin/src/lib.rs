@@ -9,7 +9,7 @@
 //! - `config`, `options`, `template`, `hub_name`, `hosts`: what an operator configures;
 //! - `object`, `listing`, `write`, `error`, `metrics`: what callers pass and get;
 //! - `version`: what tells the versions of an object apart;
-//! - `origins`, `origin`, `origin_listing`, `origin_write`, `upload`: the operations;
+//! - `origins`, `origin`, `origin_check`, `origin_listing`, `origin_write`, `upload`: the operations;
 //! - `upload_checksum`, `upload_error`: what protects an upload, and what became of it;
 //! - `listing_cache`: answers listings from earlier ones;
 //! - `body`, `gzip`: a stream of one version, across any number of connections;
@@ -61,6 +61,7 @@ mod negotiate;
 mod object;
 mod options;
 mod origin;
+mod origin_check;
 mod origin_listing;
 mod origin_write;
 mod origins;
@@ -104,7 +105,7 @@ pub use crate::{
     origin::{Download, Origin},
     origins::{KeyOrigins, Origins},
     signer::s3_environment,
-    template::{check_template, redact_url},
+    template::{check_template, escape_setting, redact_url, unescape_path},
     upload::{CopySource, Publication, completion_document},
     upload_checksum::{ContentMd5, multipart_etag},
     upload_error::UploadError,

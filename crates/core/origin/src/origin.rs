@@ -80,6 +80,14 @@ impl Origin {
         };
         let mut settings = config.settings.clone();
         check_settings(kind, &settings)?;
+        let files = [
+            &mut settings.credentials_file,
+            &mut settings.token_file,
+            &mut settings.headers_file,
+        ];
+        for file in files.into_iter().flatten() {
+            *file = template::unescape_path(file);
+        }
         let hosts = &options.origin_redirect_hosts;
         settings.redirect_hosts.extend_from_slice(hosts);
         let pool = || HttpPool::new(settings.proxy.as_ref().or(options.origin_proxy.as_ref()));
@@ -147,7 +155,7 @@ impl Origin {
         until.is_some_and(|until| clock::now() < until + THROTTLING_MEMORY)
     }
 
-    /// Returns the error of the last read or listing, if that suggests a wrong setting or an outage.
+    /// Returns the error of the last read, listing or [check](Self::check), if that suggests a wrong setting or an outage.
     pub fn failure(&self) -> Option<OriginError> {
         self.client.health.failure()
     }

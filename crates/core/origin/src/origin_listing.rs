@@ -106,6 +106,18 @@ impl Origin {
         Ok(Some(page))
     }
 
+    /// Requests the first entry of the origin's directory, whatever the template has around `{key}`.
+    pub(crate) async fn list_first(mut self) -> Result<(), OriginError> {
+        // With a suffix, a page would need the whole listing.
+        self.naming.remove_suffix();
+        let query = ListQuery {
+            delimiter: "/".into(),
+            limit: 1,
+            ..ListQuery::default()
+        };
+        self.list_page(&query).await.map(drop)
+    }
+
     #[boxed]
     async fn page(&self, query: &ListQuery) -> Result<ObjectPage, OriginError> {
         let Some(names) = self.in_names(query) else {

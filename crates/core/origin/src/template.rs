@@ -80,6 +80,10 @@ impl Naming {
         !self.end.is_empty()
     }
 
+    pub(crate) fn remove_suffix(&mut self) {
+        self.end.clear();
+    }
+
     /// Returns how the names of all keys with `prefix` start, unless they would leave the directory.
     pub(crate) fn prefix(&self, prefix: &[u8]) -> Option<String> {
         let start = [&self.start, str::from_utf8(prefix).ok()?].concat();
@@ -185,6 +189,33 @@ fn directory(text: &str) -> PathBuf {
     let path = text.strip_prefix("localhost");
     let path = path.filter(|it| it.starts_with('/')).unwrap_or(text);
     percent_decode_str(path).decode_utf8_lossy().as_ref().into()
+}
+
+/// Returns the file that a setting names. Unless that exists as it is written, escapes such as `%20`
+/// and `%2C` are decoded, because spaces and commas separate settings.
+pub fn unescape_path(path: &Path) -> PathBuf {
+    match path.to_str() {
+        Some(text) if text.contains('%') && !path.exists() => {
+            percent_decode_str(text).decode_utf8_lossy().as_ref().into()
+        }
+        _ => path.into(),
+    }
+}
+
+/// Percent-encodes the white space in `text`, and each character of `reserved`.
+pub fn escape_setting(text: &str, reserved: &str) -> String {
+    let mut escaped = String::new();
+    for character in text.chars() {
+        if character.is_whitespace() || reserved.contains(character) {
+            escaped.extend(utf8_percent_encode(
+                &character.to_string(),
+                NON_ALPHANUMERIC,
+            ));
+        } else {
+            escaped.push(character);
+        }
+    }
+    escaped
 }
 
 /// Returns the URL of an object store, with its scheme in lower case and no slash at its end. A

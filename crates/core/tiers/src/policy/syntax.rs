@@ -164,7 +164,12 @@ impl KeyPolicy {
         Ok(parse_line(split_comment(line).0)?.0)
     }
 
-    fn set(&mut self, name: &str, value: &str) -> Result<()> {
+    /// Applies one setting, whose name is in lower case. Does not check it against the others.
+    ///
+    /// # Errors
+    ///
+    /// If the name is unknown or the value is invalid.
+    pub fn set(&mut self, name: &str, value: &str) -> Result<()> {
         let invalid = || format!("{name} {}", excerpt(value));
         let keyword = value.to_ascii_lowercase();
         match name {
