@@ -38,6 +38,14 @@ pub struct Config {
     )]
     pub direct_port: DirectPort,
 
+    /// Address to bind the direct port to, instead of --listen-address.
+    #[arg(long, env = "INFINICACHE_DIRECT_LISTEN", value_name = "ADDRESS")]
+    pub direct_listen: Option<IpAddr>,
+
+    /// IP address at which clients reach the direct port, if that is not the one it is bound to.
+    #[arg(long, env = "INFINICACHE_DIRECT_ADVERTISE", value_name = "ADDRESS")]
+    pub direct_advertise: Option<IpAddr>,
+
     /// Name of the node in the pool. Wakes for other names are rejected.
     #[arg(long, env = "K_SERVICE")]
     pub name: String,

@@ -136,25 +136,29 @@ impl Node {
         let secret = config.secret.load()?;
         let limits = config.limits()?;
         let workers = Workers::start(limits.capacity).context("cannot start threads")?;
-        let ip = config.listen_address;
-        let bind = move |port| async move {
+        let bind = |ip, port| async move {
             let address = SocketAddr::new(ip, port);
             infinicache_socket::listen(address, Keepalive::INTERNAL)
                 .await
                 .with_context(|| format!("cannot listen on {address}"))
         };
-        let listener = bind(config.port).await?;
+        let listener = bind(config.listen_address, config.port).await?;
+        let ip = config.direct_listen.unwrap_or(config.listen_address);
         let direct = match config.direct_port {
             DirectPort::Off => None,
             // A listener belongs to the runtime that binds it.
-            DirectPort::At(port) if workers.0.is_some() => {
-                Some(workers.handle().spawn(task::scoped(bind(port))).await??)
-            }
-            DirectPort::At(port) => Some(bind(port).await?),
+            DirectPort::At(port) if workers.0.is_some() => Some(
+                workers
+                    .handle()
+                    .spawn(task::scoped(bind(ip, port)))
+                    .await??,
+            ),
+            DirectPort::At(port) => Some(bind(ip, port).await?),
         };
         let direct_address = direct.as_ref().map(Listener::local_addr).transpose();
-        let direct_address =
-            direct_address.context("failed to get the direct listener's address")?;
+        let direct_address = direct_address
+            .context("failed to get the direct listener's address")?
+            .map(|bound| SocketAddr::new(config.direct_advertise.unwrap_or(ip), bound.port()));
         let instance = random::u64().context("failed to generate an instance ID")?;
         let service = Service::new(limits);
         let disk = config.open_disk()?;
