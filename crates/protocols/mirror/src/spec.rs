@@ -1,10 +1,17 @@
 //! The description of one mirror: the value of `--mirror`.
 
-use std::{fmt, path::PathBuf, str::FromStr, time::Duration};
+use std::{
+    fmt,
+    path::{Path, PathBuf},
+    str::FromStr,
+    time::Duration,
+};
 
 use infinicache_daemon::{ByteSize, parse_duration, units::format_duration};
 use infinicache_host::text::settings;
-use infinicache_origin::{HostPattern, OriginSettings, PUBLIC_HUB, PUBLIC_HUB_DOWNLOADS};
+use infinicache_origin::{
+    HostPattern, OriginSettings, PUBLIC_HUB, PUBLIC_HUB_DOWNLOADS, unescape_path,
+};
 use url::{Host, Url};
 
 use crate::{
@@ -212,7 +219,7 @@ impl MirrorSpec {
             "credentials-file" if value.is_empty() => {
                 return Err(invalid("credentials-file: expected a path"));
             }
-            "credentials-file" => self.credentials_file = Some(value.into()),
+            "credentials-file" => self.credentials_file = Some(unescape_path(Path::new(value))),
             "allow" | "publish" => {
                 let names = match self.kind {
                     MirrorKind::HuggingFace => Names::Hub,
@@ -240,11 +247,23 @@ impl MirrorSpec {
                 ));
             }
             _ => {
-                return Err(invalid(
-                    "unknown setting: expected allow, publish, credentials-file, quota, keep-unread, \
-                     ttl, revalidate-after, auth-ttl, namespace (for oci), origin-redirect-host, \
-                     origin-proxy, origin-concurrency or origin-timeout",
-                ));
+                // Anything else may be a part of a password.
+                let is_word = name
+                    .bytes()
+                    .all(|it| it.is_ascii_lowercase() || b"-_".contains(&it));
+                let (shown, hint) = match value {
+                    "" => (
+                        String::new(),
+                        ", each with =VALUE. Repeat a setting that has several values, and write a comma in a path as %2C",
+                    ),
+                    _ if is_word => (format!(" {name:?}"), ""),
+                    _ => (String::new(), ""),
+                };
+                return Err(invalid(format!(
+                    "unknown setting{shown}: expected allow, publish, credentials-file, quota, \
+                     keep-unread, ttl, revalidate-after, auth-ttl, namespace (for oci), \
+                     origin-redirect-host, origin-proxy, origin-concurrency or origin-timeout{hint}"
+                )));
             }
         }
         Ok(())
@@ -294,6 +313,11 @@ fn parse_address(text: &str) -> Option<Url> {
 
 /// Returns the upstream's URL, and the project that it names at a registry.
 fn parse_url(text: &str, kind: MirrorKind) -> Result<(Url, String), SpecError> {
+    // The URL parser would make a setting after one of these a part of the path.
+    let mut parts = text.split([' ', '\t', ';']).skip(1);
+    if parts.any(|part| part.contains('=')) {
+        return Err(invalid("expected a comma before each SETTING=VALUE"));
+    }
     let url = parse_address(text);
     let mut url =
         url.ok_or_else(|| invalid("expected a URL such as https://registry.example.com"))?;
@@ -483,6 +507,8 @@ mod tests {
             "oci=https://r,allow=a,b",
             "oci=https://r,publish=a",
             "oci=https://r,credentials-file=",
+            "oci=https://r/ ttl=1s",
+            "oci=https://r/;ttl=1s",
             "huggingface,namespace=a",
             "huggingface,oci=https://r",
             "huggingface\noci=https://r",

@@ -1,5 +1,8 @@
 //! The flags of the S3 gateway.
 
+mod origin_url;
+mod setting_names;
+
 use std::{ffi::OsString, fmt, path::PathBuf, str::FromStr};
 
 use anyhow::{bail, ensure};
@@ -9,6 +12,7 @@ use infinicache_host::text::{
     excerpt,
     settings::{self, Setting},
 };
+use infinicache_origin::OriginSettings;
 use infinicache_wire::write_back::WriteBackOptions;
 
 use crate::{
@@ -219,11 +223,17 @@ impl BucketSpec {
         (!settings.is_empty()).then(|| format!("{}/* {}", self.name, settings.join(" ")))
     }
 
+    /// Returns an origin's URL or directory as `--bucket` takes it, with its spaces and commas escaped.
+    ///
+    /// # Errors
+    ///
+    /// Fails if it seems to end in a setting, or has them where no escape is possible.
+    pub fn escape_origin(origin: &str) -> Result<String, InvalidBucket> {
+        origin_url::escape(origin).map_err(InvalidBucket)
+    }
+
     fn set(&mut self, setting: &Setting) -> Result<(), String> {
-        let Some(value) = &setting.value else {
-            let setting = excerpt(&setting.name);
-            return Err(format!("{setting}: expected SETTING=VALUE, such as ttl=1h"));
-        };
+        let value = setting.value.as_deref().unwrap_or_default();
         let name = setting.key();
         match (name.as_str(), value.to_ascii_lowercase().as_str()) {
             ("write", mode @ ("through" | "back")) => {
@@ -262,7 +272,13 @@ impl BucketSpec {
             ("etag", _) => return Err("the only value of etag is \"md5\"".into()),
             ("origin", _) => return Err("write the origin as NAME=URL".into()),
             ("db", _) => return Err("buckets are always in database 0".into()),
-            _ => self.settings.push(format!("{name}={value}")),
+            _ => {
+                if name.starts_with("origin-") {
+                    let set = OriginSettings::default().set(&name, value);
+                    set.map_err(|error| format!("{name}: {error}"))?;
+                }
+                self.settings.push(format!("{name}={value}"));
+            }
         }
         Ok(())
     }
@@ -272,7 +288,8 @@ impl FromStr for BucketSpec {
     type Err = InvalidBucket;
 
     fn from_str(text: &str) -> Result<Self, InvalidBucket> {
-        let mut fields = settings::split_at_commas_and_spaces(text).into_iter();
+        let text = origin_url::escape_in_bucket(text).map_err(InvalidBucket)?;
+        let mut fields = settings::split_at_commas_and_spaces(&text).into_iter();
         let Setting { name, value } = fields.next().unwrap_or_default();
         let url = value.as_deref();
         if name.contains("://") {
@@ -288,6 +305,8 @@ impl FromStr for BucketSpec {
             let text = "the origin must be a URL, such as s3://my-models or file:///srv/models";
             return Err(InvalidBucket(text.into()));
         }
+        url.map_or(Ok(()), origin_url::check)
+            .map_err(InvalidBucket)?;
         let mut spec = Self {
             name,
             origin: url.map(template),
@@ -297,8 +316,13 @@ impl FromStr for BucketSpec {
             has_md5_etags: false,
             settings: Vec::new(),
         };
-        // Other settings depend on `write`.
         let mut fields = Vec::from_iter(fields);
+        // A misspelled `write` would otherwise be reported as an error of the settings that need it.
+        fields
+            .iter()
+            .try_for_each(setting_names::check)
+            .map_err(InvalidBucket)?;
+        // Other settings depend on `write`.
         fields.sort_by_key(|it| it.key() != "write");
         fields
             .iter()
