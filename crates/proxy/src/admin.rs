@@ -1,5 +1,6 @@
 //! The leader's HTTP routes for operators: probes, metrics, the JSON report and the status page.
 
+pub(crate) mod contents;
 mod metrics;
 pub(crate) mod throughput;
 pub(crate) mod transfers;
@@ -45,6 +46,7 @@ pub(crate) struct Admin {
     pub(crate) certificate: Option<Certificate>,
     pub(crate) gateway: GatewayMetrics,
     pub(crate) preloads: Preloads,
+    pub(crate) contents: Arc<contents::PageContents>,
 }
 
 /// Returns the routes of the admin port.
@@ -71,7 +73,8 @@ async fn report(State(admin): State<Admin>) -> Json<CacheReport> {
 }
 
 async fn status_page(State(admin): State<Admin>) -> Response {
-    status::leader_page(&admin.report())
+    let contents = admin.contents.get(&admin.cache).await;
+    status::leader_page(&admin.report(), contents.as_deref())
 }
 
 async fn metrics(State(admin): State<Admin>) -> Response {

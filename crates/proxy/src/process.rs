@@ -116,7 +116,7 @@ async fn serve(
     );
     cache.spawn_maintenance(&mut tasks, settings::maintenance(&config));
     let tiers = cache.spawn_tiers(&mut tasks, &config.tiers);
-    let mut state = admin_state(&mut tasks, &config, &nodes, &cache, &secret);
+    let mut state = admin_state(&mut tasks, &config, &nodes, &cache, &secret, &access);
     let mut shutdown = shutdown;
     let local = ports.local.listen();
     let own = ProxyGateway::of_single(&config, &ports, &cache, &secret, cache.policies())?;
@@ -316,6 +316,7 @@ fn admin_state(
     nodes: &Nodes,
     cache: &Cache,
     secret: &Secret,
+    access: &Access,
 ) -> admin::Admin {
     let (samples, throughput) = watch::channel(Vec::new());
     tasks.spawn(admin::throughput::sample(
@@ -342,6 +343,7 @@ fn admin_state(
         certificate: None,
         gateway: GatewayMetrics::default(),
         preloads,
+        contents: admin::contents::PageContents::new(config, access),
         transfers,
     }
 }

@@ -247,6 +247,13 @@ pub struct CollectionReport {
     pub fetched_bytes: u64,
 }
 
+impl CollectionReport {
+    /// Returns whether it describes a mirror, whose reads [`OriginReport`] does not count.
+    pub fn is_mirror(&self) -> bool {
+        self.kind == "mirror"
+    }
+}
+
 /// The space for pins and for values with `evict=never`, in bytes without parity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

@@ -26,6 +26,7 @@
 //! IC.SELECT UPLOADS|MIRRORS                       -> OK            enters a hidden database for good
 //! IC.DELETE key version                           -> integer       1 if the key had that version
 //! IC.BACKLOG key request                          -> BacklogReply  see the module `write_back`
+//! IC.CACHED name request, IC.EVICT name request                    see the module `contents`
 //! IC.RELEASE lease                                -> OK            ends the read that LOCATE began
 //! IC.RELEASE write                                -> OK            deprecated form
 //! IC.LINK                                         -> OK, then frames both ways

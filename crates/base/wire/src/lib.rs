@@ -27,6 +27,7 @@
 //! - [`write_back`]: the backlogs of buckets that are written back;
 //! - [`give_up`]: an administrator's decision about one write of a backlog;
 //! - [`copied_from`]: the sources of a copy that is written back;
+//! - [`contents`]: what is cached, by model and by prefix;
 //! - [`cache_report`]: the status report that a proxy serves to the operator;
 //! - [`front`]: the protocol between a front and the leader;
 //! - [`key_lease`]: how a front reads without asking the leader;
@@ -42,6 +43,7 @@ pub mod cache_report;
 pub mod checksum;
 pub mod class;
 pub mod compose;
+pub mod contents;
 pub mod control;
 pub mod copied_from;
 pub mod copy;

@@ -299,6 +299,9 @@ pub enum FetchRequest {
         /// A number that objects share if they are read together, such as the files of a model.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         group: Option<u64>,
+        /// The name under which it is listed.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        label: Option<crate::contents::FileLabel>,
     },
     /// Deletes the pages of a declared object, if its record still has this ID.
     Discard(Version),

@@ -8,6 +8,7 @@ mod backlog;
 mod backlog_listing;
 mod compose;
 pub(crate) mod connection_resources;
+mod contents;
 mod cursor;
 mod extent_batch;
 mod key_leases;

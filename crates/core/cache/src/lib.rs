@@ -19,6 +19,7 @@
 //!   origins;
 //! - `transfers`: handing bulk transfers to other processes;
 //! - `write_back`: acknowledging writes before their origin has them;
+//! - `contents`: listing and freeing what is cached, by model and by prefix;
 //! - `tasks`: starting the background tasks;
 //! - `status`, `collection`, `metrics` and `per_thread_counter`: reports and metrics.
 #![forbid(unsafe_code)]
@@ -26,6 +27,7 @@
 mod cache;
 mod capacity;
 mod collection;
+mod contents;
 mod gc_queue;
 mod hosts;
 mod keys;
@@ -54,6 +56,7 @@ pub use crate::{
     cache::{Cache, Closed, Settings, room_cost::RoomCost},
     capacity::pace::Rate,
     collection::Collection,
+    contents::selection::{KeyFilter, ModelAccess, Viewer},
     keys::{
         database::Database,
         namespace::Namespace,

@@ -9,6 +9,7 @@
 //! - [`uploads`]: what unfinished multipart uploads may evict;
 //! - [`origin_record`] and [`origin_records`]: the objects of origins, which are stored in pages;
 //! - [`written`], [`written_label`] and `cached_ranges`: those that are also in the extents of a write;
+//! - [`models`]: the names and sizes of mirrored models;
 //! - [`backlog`]: the writes that origins do not have yet;
 //! - [`probation`] and [`recent_writes`]: decide which pages and written extents stay;
 //! - [`tombstones`]: deleted values that a new leader could still recover;
@@ -24,6 +25,7 @@ pub(crate) mod extents;
 pub mod key_changes;
 pub(crate) mod key_leases;
 pub(crate) mod key_locks;
+pub(crate) mod models;
 pub(crate) mod origin_record;
 pub(crate) mod origin_records;
 pub(crate) mod probation;
@@ -48,7 +50,8 @@ use infinicache_engine::Error;
 use infinicache_host::{fail_point, random};
 use infinicache_pool::PoolClock;
 use infinicache_tiers::Log;
-use infinicache_wire::{Attributes, attributes::ETAG, hidden_database::PINS_KEY};
+use infinicache_wire::{Attributes, Version, attributes::ETAG, hidden_database::PINS_KEY};
+use parking_lot::Mutex;
 
 use self::{
     backlog::{
@@ -58,6 +61,7 @@ use self::{
     catalog::{Catalog, Object, ObjectRef, Tally, retention::is_pin_list},
     extents::Extents,
     key_locks::{HeldKeys, KeyLocks},
+    models::Models,
     origin_record::OriginRecord,
     origin_records::OriginRecords,
     probation::Probation,
@@ -92,6 +96,11 @@ pub(crate) struct Metadata {
     pub(crate) uploads: Uploads,
     pub(crate) backlogs: Backlogs,
     pub(crate) origin_records: OriginRecords,
+    pub(crate) models: Models,
+    /// The version of the list of pins that the catalog follows.
+    pub(crate) applied_pins: Mutex<Option<Version>>,
+    /// Held while a request visits all objects, so that such requests take at most one core.
+    pub(crate) survey: Arc<tokio::sync::Mutex<()>>,
     pub(crate) probation: Probation,
     pub(crate) recent_writes: RecentWrites,
     /// The limit on the bytes of the chunks that are never evicted.
@@ -131,6 +140,9 @@ impl Metadata {
             uploads: Uploads::default(),
             backlogs: Backlogs::new(&policies.write_back),
             origin_records: OriginRecords::default(),
+            models: Models::default(),
+            applied_pins: Mutex::default(),
+            survey: Arc::default(),
             probation: Probation::default(),
             recent_writes: RecentWrites::default(),
             max_kept_footprint: AtomicU64::new(u64::MAX),
@@ -209,7 +221,8 @@ impl Metadata {
         self.has_unread_pins() || self.catalog.retention().is_pinned(key)
     }
 
-    fn has_unread_pins(&self) -> bool {
+    /// Returns whether the leader has yet to read its predecessor's pins.
+    pub(crate) fn has_unread_pins(&self) -> bool {
         self.catalog.retention().pinned.is_none()
             && self
                 .peek(&Database::UPLOADS.encode(PINS_KEY.as_bytes()))

@@ -9,7 +9,8 @@ use infinicache_tiers::policy::KeyPolicy;
 use infinicache_wire::{
     NodeClass,
     cache_report::{
-        CacheReport, ClosedReason, HostReport, KeptSize, OriginReport, StoreReport, TransferReport,
+        CacheReport, ClosedReason, CollectionReport, HostReport, KeptSize, OriginReport,
+        StoreReport, TransferReport,
     },
     control::{ClassUsage, NodeState},
 };
@@ -63,6 +64,8 @@ pub struct Usage {
     pub parked: u64,
     /// The reads of keys that have an origin.
     pub origins: OriginReport,
+    /// The usage of each bucket and mirror.
+    pub collections: Vec<CollectionReport>,
     /// The size and the counters of the hot cache.
     pub hot_cache: HotCacheStats,
     /// The policies in effect.
@@ -190,6 +193,7 @@ impl Cache {
             store: tiers::report(self),
             parked: all.parked,
             origins: metrics.origins.report(),
+            collections: metrics.collections.report(),
             hot_cache: self.settings().hot_cache.stats(),
             policies: metadata.policies.all(),
         }

@@ -119,6 +119,9 @@ impl Tiers {
         let metadata = cache.metadata();
         if metadata.backlogs.of(key).is_some() {
             if let Some(written) = metadata.unflushed(key) {
+                if let Some(ObjectRef(head)) = &written {
+                    head.reference_bit().set_read();
+                }
                 return Ok(written);
             }
             // A flush may have ended since the caller looked.

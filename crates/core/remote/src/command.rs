@@ -109,6 +109,8 @@ fn repeat(command: &ControlCommand) -> Repeat {
         | ControlCommand::List { .. }
         | ControlCommand::Backlog { .. }
         | ControlCommand::Keys { .. }
+        | ControlCommand::Cached(..)
+        | ControlCommand::Evict(..)
         | ControlCommand::Select(_)
         | ControlCommand::Link => Harmless,
     }

@@ -19,7 +19,7 @@
 //! - `value_reader` and `located_reader`: the resumable reader, and one attempt of it;
 //! - `paged_value`, `page_write` and `streamed_reply`: parked values and the objects of origins;
 //! - `page_finder` and `known_extents`: ask the leader for batches of extents, and remember them;
-//! - `pins`: the list of pins;
+//! - `pins`: the list of pins; `contents`: what is cached, by model and by prefix;
 //! - `supplied_object`: objects whose pages only their readers can fetch;
 //! - `transfers`: the requests of workers, and fetching ahead;
 //! - `front`: operations that only fronts use;
@@ -33,6 +33,7 @@ mod backlog;
 mod command;
 mod connection;
 mod connector;
+mod contents;
 mod control;
 mod direct;
 mod encryption;

@@ -16,6 +16,7 @@ use infinicache_host::{clock, fail_point};
 use infinicache_pages::{Body, Chunks, Directory, Page, PageError, PageQuery, Pages};
 use infinicache_wire::{
     Version, WriteId,
+    contents::FileLabel,
     control::{PageReply, StoredExtent},
     pages::{BatchRequest, Declared, FetchRequest, FindPage, Intent, ReadRequest, Record},
 };
@@ -75,12 +76,31 @@ impl LeaderClient {
         group: Option<u64>,
         timeout: Duration,
     ) -> Result<SuppliedObject, Error> {
+        self.declare_labelled(key, origin, size, group, None, timeout)
+            .await
+    }
+
+    /// Like [`Self::declare`], and gives the object the name under which it is listed.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::declare`].
+    pub async fn declare_labelled(
+        &self,
+        key: Bytes,
+        origin: u64,
+        size: u64,
+        group: Option<u64>,
+        label: Option<FileLabel>,
+        timeout: Duration,
+    ) -> Result<SuppliedObject, Error> {
         let command = fetch_command(
             &key,
             FetchRequest::Declare {
                 origin,
                 size,
                 group,
+                label,
             },
         );
         match self.control().query(&command).await? {

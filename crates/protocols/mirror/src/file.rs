@@ -13,7 +13,7 @@ use std::{
 use infinicache_engine::Error;
 use infinicache_host::{clock, hash::HashMap};
 use infinicache_remote::SuppliedObject;
-use infinicache_wire::Version;
+use infinicache_wire::{Version, contents::FileLabel};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
@@ -80,10 +80,12 @@ impl Files {
     }
 
     /// Returns the file at `location`, which the upstream has just allowed its caller to read.
-    /// Without a digest, the path must name bytes that never change.
+    /// Without a digest, the path must name bytes that never change. `name` is its path in the
+    /// repository, or empty for a blob.
     pub(crate) fn open(
         self: &Arc<Self>,
         location: Location,
+        name: String,
         digest: Option<Digest>,
         is_public: bool,
     ) -> Arc<File> {
@@ -99,6 +101,13 @@ impl Files {
             seal_key: upstream.key("seal", &[scope, &content, &size]),
             rejection_key: upstream.key("rejection", &[&key]),
             group: upstream.id_of(repository),
+            label: FileLabel {
+                model: upstream.model_name(repository),
+                path: name,
+                digest: digest.as_ref().map(Digest::to_text).unwrap_or_default(),
+                is_public,
+                denial_key: upstream.denial_key(repository),
+            },
             size: location.size,
             digest,
             has_begun: AtomicBool::new(false),
@@ -117,6 +126,7 @@ pub(crate) struct File {
     rejection_key: String,
     /// The ID of its repository.
     group: u64,
+    label: FileLabel,
     pub(crate) size: u64,
     pub(crate) digest: Option<Digest>,
     pub(crate) fetcher: Arc<Fetcher>,
@@ -162,7 +172,14 @@ impl File {
         let files = &self.files;
         files
             .storage
-            .declare(&self.key, files.upstream.id(), self.size, self.group, need)
+            .declare(
+                &self.key,
+                files.upstream.id(),
+                self.size,
+                self.group,
+                Some(&self.label),
+                need,
+            )
             .await
     }
 
@@ -180,6 +197,7 @@ impl File {
                     self.files.upstream.id(),
                     self.size,
                     self.group,
+                    None,
                     need,
                 )
                 .await?;

@@ -1,5 +1,6 @@
 //! The mirror of a Hugging Face hub.
 
+mod cached;
 pub(crate) mod image;
 mod listing;
 mod request;
@@ -17,6 +18,7 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode, header::CONTENT_TYPE, req
 use infinicache_host::clock;
 use infinicache_http::{ByteStream, Response};
 use infinicache_origin::OriginError;
+use infinicache_wire::contents::MIRROR_PATH;
 use serde_json::json;
 use tokio::sync::Semaphore;
 use url::Url;
@@ -91,6 +93,16 @@ impl Hub {
     ) -> Response {
         if !path::is_valid(path, request.uri.query()) {
             return error(StatusCode::BAD_REQUEST, "invalid path or query");
+        }
+        if path == MIRROR_PATH && request.method == Method::GET {
+            let query = request.uri.query().unwrap_or_default();
+            return Box::pin(cached::answer(
+                &self.access,
+                &self.files.storage,
+                query,
+                credentials,
+            ))
+            .await;
         }
         let route = Route::parse(path.trim_end_matches('/'));
         let operation = route.as_ref().map(|it| it.operation);
@@ -241,7 +253,11 @@ impl Hub {
             headers: HeaderMap::new(),
             size,
         };
-        let file = self.files.open(location, digest, metadata.is_public);
+        let name = match route.operation {
+            Operation::Blob => String::new(),
+            _ => route.file(),
+        };
+        let file = self.files.open(location, name, digest, metadata.is_public);
         reply::of_file(request, &metadata, file, began).await
     }
 

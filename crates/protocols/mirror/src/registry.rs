@@ -422,7 +422,9 @@ impl Registry {
             caller: downloader,
             size,
         };
-        let file = self.files.open(location, Some(digest), metadata.is_public);
+        let file = self
+            .files
+            .open(location, String::new(), Some(digest), metadata.is_public);
         reply::of_file(request, &metadata, file, began).await
     }
 }

@@ -1,6 +1,7 @@
 //! The patterns of the settings `allow` and `publish`.
 
 use infinicache_host::text::excerpt;
+use infinicache_wire::contents::matches_wildcards;
 
 /// The kinds of a hub's repositories. All but models have their name in the paths of files.
 pub(crate) const HUB_KINDS: [&str; 4] = ["models", "datasets", "spaces", "kernels"];
@@ -64,24 +65,6 @@ impl Pattern {
             .to_ascii_lowercase();
         matches_wildcards(&self.text, &name)
     }
-}
-
-/// Returns whether `name` matches `pattern`, in which `*` stands for any text, including slashes.
-pub(crate) fn matches_wildcards(pattern: &str, name: &str) -> bool {
-    let mut pieces = pattern.split('*');
-    let Some(mut rest) = name.strip_prefix(pieces.next().unwrap_or_default()) else {
-        return false;
-    };
-    let Some(last) = pieces.next_back() else {
-        return rest.is_empty();
-    };
-    for piece in pieces {
-        let Some((_, after)) = rest.split_once(piece) else {
-            return false;
-        };
-        rest = after;
-    }
-    rest.ends_with(last)
 }
 
 #[cfg(test)]

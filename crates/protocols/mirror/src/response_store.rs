@@ -40,7 +40,7 @@ impl ResponseStore {
 
     /// Returns the key of the last refusal of an anonymous request for the caller's repository.
     fn denial_key(&self, caller: &Caller) -> String {
-        self.upstream.key("denial", &[&caller.repository])
+        self.upstream.denial_key(&caller.repository)
     }
 
     /// Keeps a response that `caller` has obtained, unless a later request has ended before it.

@@ -15,7 +15,10 @@ use infinicache_host::{clock, task};
 use infinicache_http::Store;
 use infinicache_pages::Pages;
 use infinicache_remote::SuppliedObject;
-use infinicache_wire::{Attributes, HiddenDatabase};
+use infinicache_wire::{
+    Attributes, HiddenDatabase,
+    contents::{Contents, ContentsRequest, FileLabel, Scope},
+};
 use tokio::{sync::Semaphore, time};
 use tracing::{debug, info, warn};
 
@@ -45,6 +48,8 @@ pub(crate) struct Storage {
     timeout: Duration,
     copies: ResponseMap<String>,
     writes: Arc<Semaphore>,
+    /// Admits one request that makes the leader visit every object.
+    surveys: Semaphore,
     is_failing: AtomicBool,
     is_probing: AtomicBool,
 }
@@ -56,6 +61,7 @@ impl Storage {
             timeout,
             copies: response_map(),
             writes: Arc::new(Semaphore::new(MAX_WRITES)),
+            surveys: Semaphore::new(1),
             is_failing: AtomicBool::new(false),
             is_probing: AtomicBool::new(false),
         })
@@ -153,19 +159,35 @@ impl Storage {
         origin: u64,
         size: u64,
         group: u64,
+        label: Option<&FileLabel>,
         need: Need,
     ) -> Result<SuppliedObject, Error> {
         let (store, key) = (self.usable(need)?, Bytes::from(key.to_owned()));
         let declaring = async {
             let leader = store.connect().await?;
             leader
-                .declare(key, origin, size, Some(group), self.timeout)
+                .declare_labelled(key, origin, size, Some(group), label.cloned(), self.timeout)
                 .await
         };
         let declared = clock::within(self.leader_timeout(), declaring.boxed()).await;
         let declared = declared.unwrap_or_else(|| Err(failing()));
         self.record(declared.as_ref().err());
         declared
+    }
+
+    /// Describes what is cached of the models that `name` covers, including private ones.
+    pub(crate) async fn contents(&self, name: String, path: String) -> Result<Contents, Error> {
+        let store = self.store.as_ref().ok_or_else(failing)?;
+        let request = ContentsRequest {
+            with_private: true,
+            ..Scope::Models { path }.into()
+        };
+        let listing = async {
+            let _permit = self.surveys.acquire().await;
+            store.connect().await?.contents(name.into(), request).await
+        };
+        let listed = clock::within(LONG_TIMEOUT, listing.boxed()).await;
+        listed.unwrap_or_else(|| Err(failing()))
     }
 
     /// Counts a read of `length` bytes of a file in the leader's statistics.

@@ -103,6 +103,25 @@ impl Upstream {
         format!("mirror/{}/{kind}/{name}", self.spec.host())
     }
 
+    /// Returns the key of the last refusal of an anonymous request for `repository`.
+    pub(crate) fn denial_key(&self, repository: &str) -> String {
+        self.key("denial", &[repository])
+    }
+
+    /// Returns the `hf://` or `oci://` name under which `repository` is listed.
+    pub(crate) fn model_name(&self, repository: &str) -> String {
+        match self.spec.kind {
+            MirrorKind::HuggingFace => format!(
+                "hf://{}",
+                repository.strip_prefix("models/").unwrap_or(repository)
+            ),
+            MirrorKind::Oci if self.spec.is_docker_hub() && !repository.contains('/') => {
+                format!("oci://{}/library/{repository}", self.spec.namespace)
+            }
+            MirrorKind::Oci => format!("oci://{}/{repository}", self.spec.namespace),
+        }
+    }
+
     /// Returns the number that stands for this upstream in the records of its objects.
     pub(crate) fn id(&self) -> u64 {
         u64::from_str_radix(&name_of([self.spec.upstream()])[..16], 16).unwrap_or_default()

@@ -18,6 +18,7 @@ use http::{
 use infinicache_host::{backoff::Backoff, boxed, text::unquote};
 use infinicache_http::Store;
 use infinicache_origin::{OriginOptions, json::Json};
+use infinicache_wire::contents::{Contents, MIRROR_PATH, selects_file};
 use tokio::time;
 
 use self::{
@@ -39,7 +40,6 @@ use crate::{
         request::{MANIFEST_TYPES, accepting},
         route::Resource,
     },
-    repositories::matches_wildcards,
 };
 
 /// The maximum number of pages of a listing, and of manifests of an image.
@@ -137,6 +137,40 @@ impl Warmer {
         }
     }
 
+    /// Returns the files of a model or a data set, without downloading any.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the mirror does, if nothing matches, or if `artifact` is an image.
+    #[boxed]
+    pub async fn files(&self, artifact: &Artifact) -> Result<Vec<Item>, WarmError> {
+        match &artifact.kind {
+            Kind::Repository { info, path } => self.list_files(info, path).await,
+            Kind::Image { .. } => Err(WarmError::Invalid("an image has no files")),
+        }
+    }
+
+    /// Describes what is cached of the hub's model `name`, or of the private ones below `name`, as far
+    /// as the hub allows this client to read them. `path` selects files.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the mirror does. One of an older release answers with the status 404.
+    pub async fn cached(&self, name: &str, path: &str) -> Result<Contents, WarmError> {
+        let headers = with_login(HeaderMap::new(), self.logins.hub.as_ref());
+        let mut query = url::form_urlencoded::Serializer::new(String::new());
+        let query = query
+            .append_pair("name", name)
+            .append_pair("path", path)
+            .finish();
+        let (body, _) = self
+            .client
+            .get_json(&format!("{MIRROR_PATH}?{query}"), &headers)
+            .await?;
+        serde_json::from_slice(&body)
+            .map_err(|_| WarmError::Invalid("the answer is not JSON: is this a mirror port?"))
+    }
+
     async fn list_repository(&self, info: &Route, wanted: &str) -> Result<Vec<Item>, WarmError> {
         let files = self.list_files(info, wanted).await?;
         let repository = info.repository();
@@ -168,7 +202,6 @@ impl Warmer {
         let tree = at.with(Operation::Tree, "").path();
         let mut next = Some(format!("{tree}?recursive=true&expand=false"));
         let mut items = Items::default();
-        let below = format!("{wanted}/*");
         for _ in 0..MAX_DOCUMENTS {
             let Some(target) = next else {
                 return items.finish("no file matches".into());
@@ -184,11 +217,14 @@ impl Warmer {
                     .string()
                     .filter(|path| path.len() <= MAX_NAME_BYTES);
                 let name = name.ok_or(WarmError::Invalid("the hub lists an invalid file name"))?;
-                if wanted.is_empty()
-                    || matches_wildcards(wanted, &name)
-                    || matches_wildcards(&below, &name)
-                {
+                if selects_file(wanted, &name) {
+                    let oid = entry
+                        .get("lfs")
+                        .get("oid")
+                        .string()
+                        .or_else(|| entry.get("oid").string());
                     items.push(Item {
+                        digest: oid.and_then(|oid| Some(Digest::of_etag(&oid)?.to_text())),
                         size: entry.get("size").as_u64().unwrap_or(0),
                         target: at.with(Operation::File, &name).path(),
                         name,
@@ -243,6 +279,7 @@ impl Warmer {
                 {
                     items.push(Item {
                         name: digest.to_text(),
+                        digest: Some(digest.to_text()),
                         size: entry.get("size").as_u64().unwrap_or(0),
                         target: target(&Resource::Blob(digest)),
                         headers: headers.clone(),

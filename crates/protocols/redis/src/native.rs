@@ -2,9 +2,11 @@
 //!
 //! [`command`] parses their `IC.*` commands, [`control`] runs them, and [`relay`] forwards their
 //! frames to the nodes. [`hidden`] guards the databases that only they can use, and
-//! `copy_sources` the objects that they ask an origin to copy.
+//! `copy_sources` the objects that they ask an origin to copy. `contents` limits what they see of the cache's
+//! content.
 
 pub(crate) mod command;
+mod contents;
 pub(crate) mod control;
 mod copy_sources;
 pub(crate) mod hidden;

@@ -152,6 +152,7 @@ const fn smart(
         | control::Verb::Revalidate
         | control::Verb::List
         | control::Verb::Keys
+        | control::Verb::Cached
         | control::Verb::Release => &["readonly", "noscript"],
         control::Verb::Select | control::Verb::Compose | control::Verb::Link => {
             &["readonly", "write", "noscript"]
@@ -507,6 +508,8 @@ pub(crate) static COMMANDS: &[Spec] = &[
     smart("ic.revalidate", control::Verb::Revalidate, keys(ONE, INSPECT.requiring(Access::READ)), "", "Check a cached object at its origin"),
     smart("ic.list", control::Verb::List, ANY_KEY, "", "List the objects of an origin"),
     smart("ic.keys", control::Verb::Keys, ANY_KEY, "", "Get a page of keys in byte order"),
+    smart("ic.cached", control::Verb::Cached, NO_KEYS, "", "Describe what is cached, by model and by prefix"),
+    smart("ic.evict", control::Verb::Evict, NO_KEYS, "", "Drop a model or a prefix that can be fetched again"),
     smart("ic.select", control::Verb::Select, ANY_KEY, "", "Use a hidden database"),
     smart("ic.open", control::Verb::Open, keys(ONE, INSPECT.requiring(Access::WRITE)), "", "Start a write"),
     smart("ic.commit", control::Verb::Commit, ANY_KEY, "", "Commit a write as the key's value"),

@@ -50,6 +50,9 @@ pub(crate) struct Services {
     /// the readers would hold all memory while the writers wait for it. Copies from or to an
     /// origin use the second limit, so that a slow one does not delay the others.
     copies: [Arc<Semaphore>; 2],
+    /// Limits the requests that make the leader visit every object. They take turns there, and must
+    /// not occupy all connections meanwhile.
+    surveys: Arc<Semaphore>,
 }
 
 impl Services {
@@ -67,6 +70,7 @@ impl Services {
             min_part_bytes,
             documents: Semaphore::new(8 * MAX_DOCUMENT_BYTES as usize).into(),
             copies: [(); 2].map(|()| Semaphore::new((budget / BUDGET_PER_COPY).max(1)).into()),
+            surveys: Semaphore::new(2).into(),
         }
     }
 
@@ -177,6 +181,11 @@ impl Services {
             Duration::from_secs(600),
         )
         .await
+    }
+
+    /// Waits for a permit to list or evict what is cached.
+    pub(crate) async fn survey_permit(&self) -> Result<OwnedSemaphorePermit> {
+        acquire(&self.surveys, 1, Duration::from_secs(20)).await
     }
 
     /// Reads a document. Keep the permit as long as the document, or anything parsed from it.

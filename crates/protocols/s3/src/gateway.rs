@@ -23,7 +23,7 @@ use crate::{
     direct,
     error::{Result, S3Error},
     multipart::{complete, listing, part_copy, parts},
-    operations::{bucket, copy, delete, get, list, put, tags},
+    operations::{bucket, contents, copy, delete, get, list, put, tags},
     options::S3Options,
     payload::Payload,
     response,
@@ -91,6 +91,11 @@ impl Gateway {
                     .boxed()
                     .await;
             }
+            Operation::GetCached | Operation::Evict => {
+                return contents::answer(services, &identity, operation, &target.query)
+                    .boxed()
+                    .await;
+            }
             Operation::CreateBucket => {
                 let payload = Payload::new(&request.headers, &identity, body)?;
                 return bucket::create(services, &identity, name, payload)
@@ -126,7 +131,7 @@ impl Gateway {
 fn run(operation: Operation, call: Call, body: ByteStream) -> BoxFuture<'static, Result<Response>> {
     use Operation::*;
     match operation {
-        ListBuckets | CreateBucket => unreachable!("these need no bucket"),
+        ListBuckets | CreateBucket | GetCached | Evict => unreachable!("these need no bucket"),
         DeleteBucket => bucket::delete(call).boxed(),
         HeadBucket | GetBucketLocation | GetBucketVersioning => {
             async move { Ok(bucket::describe(operation)) }.boxed()

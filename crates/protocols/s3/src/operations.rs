@@ -1,6 +1,7 @@
 //! The operations on buckets and whole objects.
 
 pub(crate) mod bucket;
+pub(crate) mod contents;
 pub(crate) mod copy;
 pub(crate) mod copy_source;
 pub(crate) mod delete;

@@ -4,7 +4,10 @@
 //! `PUT /key?tagging` into an overwrite. Each operation therefore lists what it accepts.
 
 use http::{HeaderMap, Method};
-use infinicache_wire::s3_direct;
+use infinicache_wire::{
+    contents::{CACHED_PARAMETER, EVICT_PARAMETER},
+    s3_direct,
+};
 
 use crate::{
     error::{Result, S3Error},
@@ -86,6 +89,9 @@ pub(crate) enum Operation {
     ListParts,
     /// Our own extension, with which the library waits for a flush.
     GetUnflushed,
+    /// Our own extensions, which list and free what is cached.
+    GetCached,
+    Evict,
 }
 
 impl Operation {
@@ -125,6 +131,8 @@ impl Operation {
         let (has_bucket, has_key) = (!target.bucket.is_empty(), !target.key.is_empty());
         let is_part = has("uploadId") || has("partNumber");
         Ok(match (method.as_str(), has_bucket, has_key) {
+            ("GET", false, _) if has(CACHED_PARAMETER) => Self::GetCached,
+            ("POST", false, _) if has(EVICT_PARAMETER) => Self::Evict,
             ("GET" | "HEAD", false, _) => Self::ListBuckets,
             (_, false, _) => return Err(S3Error::METHOD_NOT_ALLOWED),
             ("GET", _, false) if has(s3_direct::UNFLUSHED_PARAMETER) => Self::GetUnflushed,
@@ -163,6 +171,8 @@ impl Operation {
         match self {
             Self::ListBuckets => &["bucket-region", "continuation-token", "max-buckets", "prefix"],
             Self::GetUnflushed => &["before", "prefix", s3_direct::UNFLUSHED_PARAMETER],
+            Self::GetCached => &["name", "scope", CACHED_PARAMETER],
+            Self::Evict => &["name", "scope", EVICT_PARAMETER],
             Self::GetBucketLocation => &["location"],
             Self::GetBucketVersioning => &["versioning"],
             Self::ListObjects | Self::ListObjectsV2 | Self::ListObjectVersions | Self::ListMultipartUploads => &[
@@ -202,6 +212,7 @@ impl Operation {
     pub(crate) fn access(self) -> Access {
         match self {
             Self::ListBuckets
+            | Self::GetCached
             | Self::HeadBucket
             | Self::GetBucketLocation
             | Self::GetBucketVersioning

@@ -6,7 +6,10 @@ use std::{collections::BTreeMap, time::Instant};
 use infinicache_cache::Cache;
 use infinicache_host::{clock, watch};
 use infinicache_pool::Nodes;
-use infinicache_wire::{MemberId, cache_report::ThroughputSample};
+use infinicache_wire::{
+    MemberId,
+    cache_report::{CollectionReport, ThroughputSample},
+};
 use tokio::time;
 
 /// The number of samples to keep: five minutes' worth.
@@ -45,15 +48,20 @@ pub(crate) async fn sample(
 impl CounterReading {
     fn of(cache: &Cache, nodes: &Nodes) -> Self {
         let usage = cache.usage();
+        let mut mirrors = usage.collections;
+        mirrors.retain(CollectionReport::is_mirror);
         let members = nodes.members().all().into_iter();
         let reports = members.map(|member| (member.id, member.report()));
         let reported = reports.filter(|(_, report)| report.capacity_bytes > 0);
         Self {
             at: clock::now(),
-            reads: usage.hits + usage.misses,
+            reads: usage.hits
+                + usage.misses
+                + mirrors.iter().map(|it| it.hits + it.misses).sum::<u64>(),
             writes: usage.writes,
             evictions: usage.evicted,
-            fetched: usage.origins.fetched_bytes,
+            fetched: usage.origins.fetched_bytes
+                + mirrors.iter().map(|it| it.fetched_bytes).sum::<u64>(),
             flushed: cache
                 .flush_progress()
                 .iter()

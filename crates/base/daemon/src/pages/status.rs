@@ -1,22 +1,26 @@
 //! The status page, which shows a cache's report to people. It has no scripts and loads nothing.
 
+mod cached;
 mod nodes;
+mod units;
 
 use axum::{
     http::header,
     response::{Html, IntoResponse, Response},
 };
-use infinicache_wire::cache_report::{CacheReport, ThroughputSample};
+use infinicache_wire::cache_report::{CacheReport, OriginReport, ThroughputSample};
 use infinicache_wire::write_back::UNNAMED_LOSS;
 
+pub use self::cached::PublicContents;
+use self::units::{ago, duration, percent};
 use super::html::{cards, chart, escape, table};
 use crate::units::format_size;
 
 /// Nodes choose their own names, so the browser must not run anything that the page contains.
 const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'";
 
-/// Renders the leader's page.
-pub fn leader_page(report: &CacheReport) -> Response {
+/// Renders the leader's page. Without `contents`, it does not list what is cached.
+pub fn leader_page(report: &CacheReport, contents: Option<&PublicContents>) -> Response {
     let (class, state) = match report.closed {
         Some(reason) => ("bad", format!("not serving: {reason}")),
         None if report.write_back.iter().any(|it| it.lost_objects > 0) => {
@@ -26,13 +30,18 @@ pub fn leader_page(report: &CacheReport) -> Response {
         None if report.degraded_objects > report.evacuating_objects => {
             ("warn", "serving; repair in progress".into())
         }
+        None if !report.origin_failures.is_empty() => {
+            ("warn", "serving; an origin is failing".into())
+        }
         None => ("good", "serving".into()),
     };
     let sections = [
         ("Capacity", capacity(report)),
+        ("Cached", contents.map(cached::render).unwrap_or_default()),
+        ("Failing origins", failing_origins(report)),
         ("Traffic", traffic(report)),
         ("Transfers", transfers(report)),
-        ("Origins", origins(report)),
+        ("Origins and mirrors", origins(report)),
         ("Buckets and mirrors", collections(report)),
         ("Write-back", write_back(report)),
         ("Never evicted", kept(report)),
@@ -110,13 +119,13 @@ fn traffic(report: &CacheReport) -> String {
             byte_rate,
         ),
     ];
+    let mirrors = with_mirrors(OriginReport::default(), report);
+    let hits = report.hits + mirrors.hits;
+    let misses = report.misses + mirrors.misses;
     let totals = cards(&[
-        (
-            "hit ratio",
-            percent(report.hits, report.hits + report.misses),
-        ),
-        ("hits", report.hits.to_string()),
-        ("misses", report.misses.to_string()),
+        ("hit ratio", percent(hits, hits + misses)),
+        ("hits", hits.to_string()),
+        ("misses", misses.to_string()),
     ]);
     let seconds = samples.len() as u64 * ThroughputSample::SPAN.as_secs();
     format!(
@@ -151,10 +160,34 @@ fn transfers(report: &CacheReport) -> String {
     )
 }
 
-fn origins(report: &CacheReport) -> String {
-    let Some(origins) = &report.origins else {
-        return String::new();
+/// Adds the reads of all mirrors, which the report's other totals leave out.
+fn with_mirrors(mut totals: OriginReport, report: &CacheReport) -> OriginReport {
+    for mirror in report.collections.iter().filter(|it| it.is_mirror()) {
+        totals.hits += mirror.hits;
+        totals.misses += mirror.misses;
+        totals.hit_bytes += mirror.hit_bytes;
+        totals.miss_bytes += mirror.miss_bytes;
+        totals.fetched_bytes += mirror.fetched_bytes;
+    }
+    totals
+}
+
+fn failing_origins(report: &CacheReport) -> String {
+    let line = |(keys, failure): (&String, &String)| {
+        format!(
+            "<p class=\"warn\">origin of {}: {}</p>",
+            escape(keys),
+            escape(failure)
+        )
     };
+    report.origin_failures.iter().map(line).collect()
+}
+
+fn origins(report: &CacheReport) -> String {
+    let origins = with_mirrors(report.origins.unwrap_or_default(), report);
+    if origins == OriginReport::default() {
+        return String::new();
+    }
     let requested = origins.hit_bytes + origins.miss_bytes;
     cards(&[
         ("hits", origins.hits.to_string()),
@@ -287,8 +320,7 @@ fn incomplete(report: &CacheReport) -> String {
             escape(failure)
         )
     };
-    let others = report.pin_failures.iter().chain(&report.origin_failures);
-    preloads.chain(others).map(line).collect()
+    preloads.chain(&report.pin_failures).map(line).collect()
 }
 
 fn redundancy(report: &CacheReport) -> String {
@@ -353,23 +385,4 @@ fn slow_commands(report: &CacheReport) -> String {
         ]
     });
     table(["command", "duration", "when", "ID in SLOWLOG GET"], rows)
-}
-
-fn ago(seconds: u64) -> String {
-    format!("{} ago", duration(seconds))
-}
-
-fn duration(seconds: u64) -> String {
-    match seconds {
-        ..120 => format!("{seconds} s"),
-        120..7_200 => format!("{} min", seconds / 60),
-        _ => format!("{} h", seconds / 3_600),
-    }
-}
-
-fn percent(part: u64, whole: u64) -> String {
-    if whole == 0 {
-        return "–".into();
-    }
-    format!("{:.1} %", 100.0 * part as f64 / whole as f64)
 }

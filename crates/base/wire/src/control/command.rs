@@ -8,6 +8,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::{
     attributes::{Attributes, AttributesError},
     compose::{Composition, ValueVersion},
+    contents::ContentsRequest,
     hidden_database::HiddenDatabase,
     id::{MemberId, Version, WriteId},
     key_lease::{self, Renewal},
@@ -143,6 +144,10 @@ pub enum ControlCommand {
         /// True to list the keys in the cache, even if their prefix has an origin.
         cached: bool,
     },
+    /// `IC.CACHED`: describes what is cached of a name.
+    Cached(Bytes, Box<ContentsRequest>),
+    /// `IC.EVICT`: drops what can be fetched again of a name.
+    Evict(Bytes, Box<ContentsRequest>),
     /// `IC.SELECT`: makes the connection use a hidden database until it closes.
     Select(HiddenDatabase),
     /// `IC.DELETE`: deletes a key if it has a given version.
@@ -191,6 +196,8 @@ pub enum Verb {
     Backlog,
     Transfer,
     Warm,
+    Cached,
+    Evict,
 }
 
 /// An error from parsing an `IC.*` command.
@@ -220,7 +227,7 @@ impl CommandError {
 
 impl Verb {
     /// All commands.
-    pub const ALL: [Self; 21] = [
+    pub const ALL: [Self; 23] = [
         Self::Nodes,
         Self::Open,
         Self::Reserve,
@@ -242,6 +249,8 @@ impl Verb {
         Self::Backlog,
         Self::Transfer,
         Self::Warm,
+        Self::Cached,
+        Self::Evict,
     ];
 
     /// Returns the command name.
@@ -268,6 +277,8 @@ impl Verb {
             Self::Backlog => "IC.BACKLOG",
             Self::Transfer => "IC.TRANSFER",
             Self::Warm => "IC.WARM",
+            Self::Cached => "IC.CACHED",
+            Self::Evict => "IC.EVICT",
         }
     }
 
@@ -284,7 +295,7 @@ impl Verb {
             | Self::Transfer => 2,
             Self::Reserve | Self::Page | Self::Fetch => 3,
             Self::Locate => -2,
-            Self::Delete | Self::Backlog | Self::Warm => 3,
+            Self::Delete | Self::Backlog | Self::Warm | Self::Cached | Self::Evict => 3,
             Self::Compose => -5,
             Self::Open | Self::Replace | Self::Commit | Self::Keys => -3,
         }
@@ -322,6 +333,8 @@ impl ControlCommand {
             Self::Backlog { .. } => Verb::Backlog,
             Self::Transfer(_) => Verb::Transfer,
             Self::Warm { .. } => Verb::Warm,
+            Self::Cached(..) => Verb::Cached,
+            Self::Evict(..) => Verb::Evict,
         }
     }
 
@@ -406,6 +419,9 @@ impl ControlCommand {
             Self::Page { key, request } => words.extend([key.clone(), json(request)]),
             Self::Fetch { key, request } => words.extend([key.clone(), json(request)]),
             Self::Backlog { key, request } => words.extend([key.clone(), json(request)]),
+            Self::Cached(name, request) | Self::Evict(name, request) => {
+                words.extend([name.clone(), json(request)]);
+            }
             Self::Revalidate { key } => words.push(key.clone()),
             Self::List { prefix } => words.push(prefix.clone()),
             Self::Keys { request, cached } => {
@@ -528,6 +544,12 @@ impl ControlCommand {
                 let key = key.clone();
                 let request = document(request)?;
                 (Self::Backlog { key, request }, rest)
+            }
+            (Verb::Cached, [name, request, rest @ ..]) => {
+                (Self::Cached(name.clone(), document(request)?), rest)
+            }
+            (Verb::Evict, [name, request, rest @ ..]) => {
+                (Self::Evict(name.clone(), document(request)?), rest)
             }
             (Verb::Release, [id, rest @ ..]) => match write_id(id) {
                 Ok(write) => (Self::ReleaseWrite { write }, rest),

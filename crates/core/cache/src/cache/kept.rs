@@ -152,6 +152,7 @@ impl Cache {
             .unwrap_or(&Pinned::default())
             != &pinned;
         catalog.change_retention(|it| it.pinned = Some(pinned));
+        *self.metadata().applied_pins.lock() = self.pins_version();
         // Small objects that were cached before their pin get their parity now.
         if has_changed {
             catalog.for_each(|object| {

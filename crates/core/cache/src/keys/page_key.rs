@@ -50,6 +50,33 @@ pub(crate) fn object_size(stored: &[u8]) -> Option<u64> {
     Some((&end[..]).get_u64_le())
 }
 
+/// The parts of a page's key that say which object it belongs to.
+pub(crate) struct PageOwner<'a> {
+    /// The object's key, without its database.
+    pub(crate) key: &'a [u8],
+    pub(crate) id: Version,
+    /// The object's size, or [`UNKNOWN_SIZE`].
+    pub(crate) size: u64,
+}
+
+/// Like [`decode`], but does not allocate.
+pub(crate) fn owner(stored: &[u8]) -> Option<PageOwner<'_>> {
+    let body = is_page(stored).then(|| Database::key(stored))?;
+    let (body, numbers) = body.split_last_chunk::<50>()?;
+    let mut numbers = &numbers[..];
+    let key = &body[..body.len().checked_sub(numbers.get_u8().into())?];
+    // The ID of the origin.
+    numbers.advance(8);
+    Some(PageOwner {
+        key: key.strip_suffix(&[END_OF_KEY])?,
+        id: Version {
+            epoch: numbers.get_u64_le(),
+            counter: numbers.get_u64_le(),
+        },
+        size: numbers.get_u64_le(),
+    })
+}
+
 /// Returns the owner, record and page number in a stored key, or `None` if it is not a page's.
 pub(crate) fn decode(stored: &[u8]) -> Option<(Bytes, Record, u64)> {
     let body = is_page(stored).then(|| Database::key(stored))?;
@@ -92,6 +119,8 @@ mod tests {
             let id = Version { epoch, counter };
             let record = Record { id, size, page_bytes, origin: Some(origin), validator };
             let stored = encode(&owner, &record, size, index);
+            let parts = super::owner(&stored).unwrap();
+            prop_assert_eq!((parts.key, parts.id, parts.size), (Database::key(&owner), id, size));
             prop_assert_eq!(decode(&stored), Some((owner, record, index)));
             prop_assert_eq!(Namespace::default().with_database(database).decode(&stored), None);
             // A release without pages deletes an internal object that it cannot decode.

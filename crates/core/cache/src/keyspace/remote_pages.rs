@@ -130,10 +130,14 @@ impl Keyspace {
                 origin,
                 size,
                 group,
+                ref label,
             } => {
-                let declared =
-                    supplied::declare(cache, &self.keys.encode(key), origin, size, group);
-                return declared.map(PageReply::Declared);
+                let key = self.keys.encode(key);
+                let declared = supplied::declare(cache, &key, origin, size, group)?;
+                if let Some(label) = label {
+                    supplied::set_label(cache, &key, label);
+                }
+                return Ok(PageReply::Declared(declared));
             }
             FetchRequest::Adopt(ref request) => self.adopt_parts(key, request).boxed().await?,
             FetchRequest::Discard(id) => supplied::discard(cache, &self.keys.encode(key), id),

@@ -17,10 +17,10 @@ use infinicache_wire::{
 use super::{Keyspace, connection_resources::ConnectionResources};
 use crate::{
     capacity::open_writes::ReserveMode,
-    keys::database::Database,
+    keys::{database::Database, page_key::is_page},
     metadata::catalog::{ObjectRef, object::Layout},
     origin_source,
-    tiers::{self, check_writable, parked},
+    tiers::{self, check_writable, parked, supplied},
     write_back::admission::can_go_through,
 };
 
@@ -147,12 +147,20 @@ impl Keyspace {
         if let Some(part) = open.as_ref().and_then(|it| it.part.clone()) {
             return Box::pin(self.commit_part(write, part, size, options, attributes)).await;
         }
+        let label = open
+            .as_ref()
+            .filter(|open| is_page(&open.key))
+            .and_then(|page| {
+                // A repeated commit must store what the first one did.
+                let earlier = page.state().attributes.clone();
+                earlier.or_else(|| supplied::page_attributes(&self.cache, &page.key))
+            });
         if let Some(extent) = open.and_then(|it| it.state().unflushed.clone()) {
             return Box::pin(self.commit_back(write, extent, size, options, attributes)).await;
         }
         self.cache
             .writes()
-            .set_attributes(write, size, attributes)
+            .set_attributes(write, size, attributes.or(label.as_ref()))
             .await?;
         Ok(self.cache.commit(write, size, options).await?.into())
     }
@@ -363,6 +371,8 @@ impl Keyspace {
         // A head's own attributes are those of its label.
         let attributes = match found.0.origin_record() {
             Some(origin) => origin.state().attributes.clone(),
+            // Those of a page only name its file for the leader.
+            None if found.0.is_page() => None,
             None => found.0.attributes().cloned(),
         };
         let attributes = attributes.or_else(implied);

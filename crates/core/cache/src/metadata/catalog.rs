@@ -190,7 +190,7 @@ impl Catalog {
     /// Calls `now_ms` only if the object has an expiry time, which saves reading the clock.
     pub(crate) fn get(&self, key: &[u8], now_ms: impl FnOnce() -> u64) -> Option<Arc<Object>> {
         let object = self.objects.get(key)?.key().0.clone();
-        object.reference_bit().set();
+        object.reference_bit().set_read();
         let is_expired =
             object.expiration().at_ms().is_some() && object.expiration().is_expired(now_ms());
         (!is_expired && !self.is_flushed(&object)).then_some(object)

@@ -21,12 +21,13 @@ use infinicache_membership::list_label::ListLabel;
 use infinicache_pages::PageError;
 use infinicache_wire::{
     Attributes,
+    contents::FileLabel,
     pages::{MAX_OBJECT_BYTES, Record},
 };
 use parking_lot::{Mutex, MutexGuard};
 use tokio_util::sync::CancellationToken;
 
-use super::{extents::Slice, written::Written};
+use super::{extents::Slice, models::Model, written::Written};
 use crate::keys::page_key::{self, UNKNOWN_SIZE};
 
 /// One version of an origin's object. Its pages are not deleted while a reference to it exists.
@@ -60,6 +61,10 @@ pub(crate) struct RecordState {
     pub(crate) contended_at: Option<Instant>,
     /// The [group](super::probation) that its readers have named.
     pub(crate) group: Option<u64>,
+    /// The name that its last reader has given it, if it is a mirrored file.
+    pub(crate) label: Option<Box<FileLabel>>,
+    /// Its model, once a page has been stored.
+    pub(crate) model: Option<Arc<Model>>,
     /// True if the last attempt to store a page failed.
     pub(crate) is_store_failing: bool,
     /// True while the head is being written to the nodes.

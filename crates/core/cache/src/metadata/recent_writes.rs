@@ -44,7 +44,8 @@ impl RecentWrites {
         let Some(object) = catalog.peek(extent.key()) else {
             return;
         };
-        object.reference_bit().set();
+        // So far, only its flush may have read it.
+        object.reference_bit().set_unread();
         let mut windows = self.0.lock();
         let window = windows.entry(arena.prefix.clone()).or_default();
         window.bytes += object.stored_size();

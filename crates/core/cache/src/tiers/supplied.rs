@@ -6,12 +6,17 @@
 
 use infinicache_engine::Error;
 use infinicache_wire::{
-    Version,
+    Attributes, Version,
+    contents::FileLabel,
     pages::{Declared, MAX_OBJECT_BYTES, PageSource, Record},
 };
 
 use super::page_lease::is_leased;
-use crate::{cache::Cache, metadata::origin_record::OriginRecord};
+use crate::{
+    cache::Cache,
+    keys::{database::Database, page_key},
+    metadata::{models, origin_record::OriginRecord},
+};
 
 /// How long a record without pages is kept after it was last declared, in milliseconds.
 const KEEP_EMPTY_MS: u64 = 60_000;
@@ -61,6 +66,36 @@ pub(crate) fn declare(
         newest,
         record,
     })
+}
+
+/// Names the declared object with the stored key `key`.
+pub(crate) fn set_label(cache: &Cache, key: &[u8], label: &FileLabel) {
+    let Some(record) = cache.metadata().origin_records.current(key) else {
+        return;
+    };
+    let mut state = record.state();
+    if state.label.as_deref() == Some(label) {
+        return;
+    }
+    let mut label = Box::new(label.clone());
+    // A hub also serves its files as blobs, which have no path.
+    if let Some(known) = state.label.take().filter(|_| label.path.is_empty()) {
+        label.path = known.path;
+    }
+    state.label = Some(label);
+}
+
+/// Returns the attributes for the object with the stored `key`, if it is a page of a named file.
+pub(crate) fn page_attributes(cache: &Cache, key: &[u8]) -> Option<Attributes> {
+    let metadata = cache.metadata();
+    let owner = page_key::owner(key)?;
+    let owner_key = Database::of(key).encode(owner.key);
+    let record = metadata.origin_records.find(&owner_key, owner.id)?;
+    let label = record.state().label.clone()?;
+    let model = metadata.models.add(&label, record.record.size);
+    let attributes = models::page_attributes(&label, model.bytes());
+    record.state().model = Some(model);
+    attributes
 }
 
 /// Retires the record `id` of the stored key `key`. Its pages are deleted in the background.

@@ -72,6 +72,7 @@ pub(super) async fn list_blobs(client: &Client, name: &str, files: &[Item]) -> V
             let target = format!("{base}/blobs/{digest}");
             match entry.get("size").as_u64().unwrap_or(0) {
                 size @ ..=SMALL_BYTES => blobs.push(Item {
+                    digest: Some(digest.clone()),
                     name: digest,
                     size,
                     target,

@@ -6,7 +6,7 @@ use http::HeaderMap;
 
 use super::client::WarmError;
 
-/// The maximum memory for the items of one model or image. It is enough for about 400,000 files.
+/// The maximum memory for the items of one model or image. It is enough for about 350,000 files.
 const MAX_BYTES: usize = 128 << 20;
 
 /// A file or a blob to download.
@@ -16,6 +16,8 @@ pub struct Item {
     pub name: String,
     /// The size in bytes.
     pub size: u64,
+    /// The digest of its content as `ALGORITHM:HEX`, if the listing has one.
+    pub digest: Option<String>,
     pub(super) target: String,
     pub(super) headers: Arc<HeaderMap>,
 }
@@ -26,6 +28,7 @@ impl Item {
         Self {
             name: String::new(),
             size: 0,
+            digest: None,
             target,
             headers: Arc::default(),
         }
@@ -47,6 +50,7 @@ pub(super) struct Items {
 impl Items {
     pub(super) fn push(&mut self, item: Item) -> Result<(), WarmError> {
         self.bytes += size_of::<Item>() + item.name.capacity() + item.target.capacity();
+        self.bytes += item.digest.as_ref().map_or(0, String::capacity);
         if self.bytes > MAX_BYTES {
             return Err(WarmError::Invalid(
                 "its list of files takes more than 128 MiB: name a directory or a pattern",

@@ -321,7 +321,7 @@ impl Account {
     }
 
     /// Returns whether the user needs no password and may do everything.
-    pub(crate) fn is_unrestricted(&self) -> bool {
+    pub fn is_unrestricted(&self) -> bool {
         self.needs_no_password() && self.user().is_some_and(|user| user.may_do_everything())
     }
 

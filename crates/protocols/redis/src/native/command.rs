@@ -1,12 +1,17 @@
 //! Parses and validates the `IC.*` commands of smart clients. [`infinicache_wire::control`] defines
 //! their syntax, and [`super::control`] runs them.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use infinicache_cache::{ConnectionResources, Database, Keyspace};
-use infinicache_wire::control::{AnonymousAccess, CommandError, ControlCommand};
+use infinicache_wire::{
+    contents::ContentsRequest,
+    control::{AnonymousAccess, CommandError, ControlCommand},
+};
 use redis_protocol::resp2::types::BytesFrame;
 
-use super::{control, copy_sources};
+use super::{contents, control, copy_sources};
 use crate::{
     acl::accounts::{Account, Accounts},
     arguments::key,
@@ -18,7 +23,7 @@ use crate::{
 /// Parses and runs an `IC.*` command. `IC.LINK` hands the connection to the relay.
 pub(crate) async fn run(
     accounts: &Accounts,
-    account: &Account,
+    account: &Arc<Account>,
     keyspace: &mut Keyspace,
     owned: &mut ConnectionResources,
     args: &[Bytes],
@@ -65,6 +70,18 @@ pub(crate) async fn run(
             let allows_anonymous = accounts.default_account().is_unrestricted();
             let status = control::status(keyspace, AnonymousAccess { allows_anonymous });
             return Ok((status, Flow::Continue));
+        }
+        ControlCommand::Cached(name, request) => {
+            let request = ContentsRequest::clone(request);
+            let describing = contents::describe(account, keyspace, name.clone(), request);
+            let reply = control::json(&Box::pin(describing).await?);
+            return Ok((BytesFrame::BulkString(reply), Flow::Continue));
+        }
+        ControlCommand::Evict(name, request) => {
+            let request = ContentsRequest::clone(request);
+            let evicting = contents::evict(account, keyspace, name.clone(), request);
+            let reply = control::json(&Box::pin(evicting).await?);
+            return Ok((BytesFrame::BulkString(reply), Flow::Continue));
         }
         ControlCommand::Link => {
             return Ok((ok(), Flow::Takeover));

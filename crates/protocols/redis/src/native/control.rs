@@ -139,6 +139,9 @@ pub(crate) async fn run(
             owned.release_one_of(write);
             ok()
         }
+        ControlCommand::Cached(..) | ControlCommand::Evict(..) => {
+            unreachable!("the caller runs the commands that depend on the user")
+        }
         // The caller has selected the database, or hands the connection to the relay.
         ControlCommand::Select(_) | ControlCommand::Link => ok(),
     }

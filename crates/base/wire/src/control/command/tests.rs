@@ -61,6 +61,22 @@ fn commands() -> impl Strategy<Value = ControlCommand> {
             let request = BacklogRequest::Hold { id, since };
             ControlCommand::Backlog { key, request }
         }),
+        (keys(), any::<(String, Option<Vec<String>>, bool)>()).prop_map(
+            |(name, (path, buckets, with_private))| {
+                let scope = crate::contents::Scope::Models { path };
+                ControlCommand::Cached(
+                    name,
+                    Box::new(ContentsRequest {
+                        scope,
+                        buckets,
+                        with_private,
+                    }),
+                )
+            }
+        ),
+        keys().prop_map(|name| {
+            ControlCommand::Evict(name, Box::new(crate::contents::Scope::Directory.into()))
+        }),
         keys().prop_map(|key| ControlCommand::Revalidate { key }),
         any::<(u64, u64, u32, bool)>().prop_map(|(holder, number, count, is_last)| {
             ControlCommand::Lease(Box::new(Renewal {

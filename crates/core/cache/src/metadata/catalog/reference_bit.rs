@@ -4,7 +4,7 @@ use std::{
     cell::Cell,
     sync::{
         OnceLock,
-        atomic::{AtomicU32, AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, Instant},
 };
@@ -20,6 +20,8 @@ pub(crate) struct ReferenceBit {
     stamp: AtomicU64,
     /// Bit 0 is the reference bit. The other bits hold the time of the last use, in seconds.
     used: AtomicU32,
+    /// True if a read under this leader has found the object.
+    was_read: AtomicBool,
 }
 
 const BIT: u32 = 1;
@@ -40,6 +42,7 @@ impl ReferenceBit {
         Self {
             stamp: next_stamp().into(),
             used: second().into(),
+            was_read: false.into(),
         }
     }
 
@@ -49,9 +52,31 @@ impl ReferenceBit {
         self.used.store(second() | BIT, Relaxed);
     }
 
+    /// Records a use that is a read.
+    pub(crate) fn set_read(&self) {
+        self.set();
+        self.was_read.store(true, Relaxed);
+    }
+
+    /// Records a use that is no read, and forgets the earlier reads.
+    pub(crate) fn set_unread(&self) {
+        self.set();
+        self.was_read.store(false, Relaxed);
+    }
+
+    pub(crate) fn was_read(&self) -> bool {
+        self.was_read.load(Relaxed)
+    }
+
+    /// Returns whether the object is from a previous leader, and has not been used since.
+    pub(crate) fn is_recovered(&self) -> bool {
+        (FIRST_ACCEPTED..FIRST_STAMP).contains(&self.stamp())
+    }
+
     /// Copies the last use from `other`.
     pub(crate) fn inherit(&self, other: &Self) {
         self.stamp.store(other.stamp(), Relaxed);
+        self.was_read.store(other.was_read(), Relaxed);
         self.used.store(other.used.load(Relaxed), Relaxed);
     }
 
