@@ -1,28 +1,35 @@
-//! The connection flags, and the runtime in which a command connects to a cache and disconnects.
+//! The connection flags, and the clients that a command gets from them.
+//!
+//! - `server`: one address; `runtime`: connects, runs a command, and disconnects;
+//! - `front`: the clients of a front.
+
+mod front;
+mod runtime;
+mod server;
 
 use std::{
-    fmt, io,
-    num::NonZero,
+    env, fmt,
     path::{Path, PathBuf},
+    slice,
     time::Duration,
 };
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result};
 use clap::Args;
-use futures_util::future::LocalBoxFuture;
-use infinicache_client::{Client, ClientOptions};
-use infinicache_daemon::{parse_duration, read_secret_file};
-use infinicache_engine::{Budget, HotCache};
-use infinicache_remote::{Address, LeaderClient, Login, ParseAddressError, ProxyOptions, ProxySet};
-use infinicache_socket::tls::TlsClient;
-use infinicache_wire::{LinkEncryption, Secret};
-use tokio::{
-    runtime::Builder,
-    signal::unix::{SignalKind, signal},
-    time,
+use infinicache_client::{
+    BucketClient, BucketOptions, Client, ClientOptions, ErrorKind, directory::DirectoryOptions,
 };
+use infinicache_daemon::{parse_duration, read_secret_file};
+use infinicache_engine::Error;
+use infinicache_host::text::unquote;
+use infinicache_remote::{Address, Login, ProxySet};
+use infinicache_wire::LinkEncryption;
 
-use crate::exit::ExitReason;
+pub use self::runtime::run_unconnected;
+use self::{
+    runtime::run,
+    server::{DEFAULT_SERVER, Server},
+};
 
 /// Buffer memory for values in transit, in bytes. It holds several stripes of any common code, so
 /// that two can always be in flight.
@@ -31,35 +38,33 @@ const BUDGET: usize = 64 << 20;
 /// Buffer memory per concurrent transfer. The sum is used if it exceeds [`BUDGET`].
 const BUDGET_PER_TRANSFER: usize = 8 << 20;
 
-/// Buffer memory for all clients of a front.
-const FRONT_BUDGET: usize = 256 << 20;
-
-/// A front's maximum backoff for an unreachable proxy. It is short because clients are waiting.
-const FRONT_PAUSE: Duration = Duration::from_millis(500);
-
-/// The maximum number of worker threads. With more, the network is the bottleneck.
-const THREADS: usize = 4;
-
-/// How long to wait for pending notifications to the proxies before exiting.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+const NEEDS_PASSWORD: &str = "this command uses the Redis port, which an access key does not open: \
+    set INFINICACHE_PASSWORD_FILE or --password-file";
 
 /// The flags that select a cache and configure the connection to it.
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Connection")]
 pub struct Servers {
-    /// Address of the cache; with a comma-separated list, keys are sharded over several caches
+    /// Address of any port of the cache [default: 127.0.0.1:6378]
     ///
-    /// HOST:PORT, or a URL as in REDIS_URL: `redis://[USER:PASSWORD@]HOST[:PORT][/DB]`, or rediss:// for TLS.
+    /// HOST:PORT, the http:// or https:// URL of the S3 port or the mirror, or a URL as in REDIS_URL:
+    /// `redis://[USER:PASSWORD@]HOST[:PORT][/DB]`, or rediss:// for TLS. With a comma-separated list of
+    /// Redis ports, keys are sharded over several caches. If the default port is closed, AWS_ENDPOINT_URL is
+    /// tried. The access key for buckets is INFINICACHE_ACCESS_KEY_ID with INFINICACHE_SECRET_ACCESS_KEY,
+    /// or else the AWS_ variables.
     #[arg(
         long = "server",
         env = "INFINICACHE_SERVERS",
         hide_env_values = true,
-        default_value = "127.0.0.1:6378",
         value_name = "HOST:PORT",
         value_delimiter = ',',
-        value_parser = address
+        value_parser = Server::parse
     )]
-    addresses: Vec<Address>,
+    given: Vec<Server>,
+
+    /// URL of the mirror, for hf:// and oci://; by default HF_ENDPOINT, or the one that the cache names
+    #[arg(long, env = "INFINICACHE_MIRROR_URL", value_name = "URL")]
+    mirror_url: Option<String>,
 
     /// Database to use, as with Redis SELECT (0 to 15); overrides the one in the URL
     #[arg(long, value_name = "N")]
@@ -94,8 +99,7 @@ pub struct Servers {
 
 impl fmt::Display for Servers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let shown = |address: Address| format!("{address}{}", address.path());
-        let addresses: Vec<_> = self.addresses().map(shown).collect();
+        let addresses = Vec::from_iter(self.servers().iter().map(Server::to_string));
         f.write_str(&addresses.join(", "))
     }
 }
@@ -137,19 +141,78 @@ impl Servers {
         })
     }
 
+    /// Like [`Self::run`], for the buckets.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::run`].
+    pub fn run_buckets(
+        &self,
+        operation: impl AsyncFnOnce(&BucketClient) -> Result<()>,
+    ) -> Result<()> {
+        run(async { self.buckets() }, operation, async |_| ())
+    }
+
+    /// Connects to the Redis port. Call [`Client::flush`] before the process exits.
+    ///
+    /// # Errors
+    ///
+    /// If no cache can be reached, or the files cannot be read.
+    pub async fn client(&self) -> Result<Client> {
+        self.connect(BUDGET).await
+    }
+
     async fn connect(&self, budget: usize) -> Result<Client> {
-        let mut options = ClientOptions::default()
-            .deadline(self.timeout)
-            .budget(budget);
-        if let Some(file) = &self.ca_file {
-            options = options.authorities(file);
+        self.connect_with(self.client_options().budget(budget))
+            .await
+    }
+
+    fn client_options(&self) -> ClientOptions {
+        let options = ClientOptions::default().deadline(self.timeout);
+        // Redis addresses have always been verified with the system's certificates.
+        let has_only_urls = self.servers().iter().all(|it| it.address().is_none());
+        let bundle = env::var_os("AWS_CA_BUNDLE").filter(|it| has_only_urls && !it.is_empty());
+        match self.ca_file.clone().or(bundle.map(PathBuf::from)) {
+            Some(file) => options.authorities(file),
+            None => options,
         }
+    }
+
+    async fn connect_with(&self, options: ClientOptions) -> Result<Client> {
         let login = self.login()?;
-        let urls = self.addresses().map(|address| match &login {
-            Some(login) => address.or_login(login.clone()).to_url(),
-            None => address.to_url(),
-        });
-        Ok(options.connect(urls).await?)
+        let urls = self
+            .locate()
+            .await?
+            .into_iter()
+            .map(|address| match &login {
+                Some(login) => address.or_login(login.clone()).to_url(),
+                None => address.to_url(),
+            });
+        options.connect(urls).await.map_err(|error| {
+            let has_only_urls = self.servers().iter().all(|it| it.address().is_none());
+            let lacks_password = error.kind() == ErrorKind::Unauthorized && login.is_none();
+            let error = anyhow::Error::new(error);
+            if has_only_urls && lacks_password {
+                return error.context(NEEDS_PASSWORD);
+            }
+            error
+        })
+    }
+
+    /// Returns the addresses of the Redis ports, with `--db` applied.
+    async fn locate(&self) -> Result<Vec<Address>> {
+        let texts = self.servers().iter().map(Server::to_url).collect();
+        let located = self.client_options().locate(texts).await;
+        let located = located.map_err(|error| match error.kind() {
+            // This is the usual result of a job's own AWS_ENDPOINT_URL and a cache that is down.
+            ErrorKind::InvalidInput if self.given.is_empty() => {
+                Error::Unreachable(format!("nothing listens on {DEFAULT_SERVER}, and {error}"))
+                    .into()
+            }
+            _ => anyhow::Error::new(error),
+        })?;
+        let parse = |text: &String| Ok(self.with_database(text.parse()?));
+        located.iter().map(parse).collect()
     }
 
     /// Connects for the requests that the client library does not offer.
@@ -158,102 +221,69 @@ impl Servers {
     ///
     /// If no cache can be reached, or the files cannot be read.
     pub async fn proxies(&self) -> Result<ProxySet> {
-        let (addresses, authorities) = (self.addresses().collect(), self.ca_file.clone());
-        let options = self.proxy_options()?;
-        Ok(ProxySet::connect(addresses, options, authorities, BUDGET).await?)
+        let options = self.client_options().budget(BUDGET);
+        let client = self.connect_with(options.failover_wait(Duration::ZERO));
+        Ok(client.await?.proxies().clone())
     }
 
-    fn proxy_options(&self) -> Result<ProxyOptions> {
-        Ok(ProxyOptions {
-            login: self.login()?,
-            deadline: self.timeout,
-            encryption: self.encrypt_links.into(),
-            ..ProxyOptions::default()
+    /// Returns a client for the buckets, which connects on first use. It needs a runtime.
+    ///
+    /// # Errors
+    ///
+    /// If only half of the access key is set, or the CA file is invalid.
+    pub fn buckets(&self) -> Result<BucketClient> {
+        self.buckets_with(BucketOptions::from_env()?)
+    }
+
+    /// Like [`Self::buckets`], but applies the flags to `options`.
+    ///
+    /// # Errors
+    ///
+    /// If the CA file is invalid.
+    pub fn buckets_with(&self, options: BucketOptions) -> Result<BucketClient> {
+        let mut options = options.deadline(self.timeout).require_cache();
+        if let Some(file) = &self.ca_file {
+            options = options.authorities(file);
+        }
+        if let Some(url) = self.mirror_url.as_ref().filter(|it| !it.trim().is_empty()) {
+            options = options.mirror_url(url);
+        }
+        // The address only leads to the S3 port, which has no databases.
+        let url = |server: &Server| match server.address() {
+            Some(address) => address.clone().with_database(0).to_url(),
+            None => server.to_url(),
+        };
+        Ok(options.build(self.servers().iter().map(url))?)
+    }
+
+    /// Returns the URL of the mirror.
+    ///
+    /// # Errors
+    ///
+    /// If no flag or variable has it, and the cache does not name it.
+    pub async fn mirror_url(&self) -> Result<String> {
+        let client = self.buckets_with(BucketOptions::anonymous_from_env())?;
+        client.mirror_url().await.context("cannot find the mirror")
+    }
+
+    /// Returns the options for an `hf://` source: the mirror, and the token in `HF_TOKEN`.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::mirror_url`].
+    pub async fn directory_options(&self) -> Result<DirectoryOptions> {
+        let url = self.mirror_url().await?;
+        let options = DirectoryOptions::default().mirror_url(unquote(&url));
+        Ok(match hub_token() {
+            Some(token) => options.hub_token(token),
+            None => options,
         })
     }
 
-    /// Returns what a front needs: the address of one proxy, a handle to it that does not use
-    /// `secret`, and a function that connects to any proxy of the same cache.
-    ///
-    /// # Errors
-    ///
-    /// If there are several addresses, a database is selected, or the files cannot be read.
-    pub fn pool(
-        &self,
-        secret: Option<Secret>,
-        hot_cache: HotCache,
-        lease_threshold: Option<NonZero<u32>>,
-    ) -> Result<(
-        Address,
-        LeaderClient,
-        impl Fn(Address) -> LeaderClient + use<>,
-    )> {
-        let [address] = &self.addresses[..] else {
-            bail!(
-                "a front serves a single cache, but --server has {} addresses",
-                self.addresses.len()
-            );
-        };
-        ensure!(
-            self.addresses().all(|address| address.database() == 0),
-            ExitReason::Invalid(
-                "a front serves all databases: its clients choose one with SELECT".into()
-            )
-        );
-        ensure!(
-            self.encrypt_links.is_off() || address.is_tls() || secret.is_some(),
-            ExitReason::Invalid(
-                "--encrypt-links requires the pool secret, or a rediss:// address".into()
-            )
-        );
-        let tls = if address.is_tls() {
-            Some(TlsClient::new(self.ca_file.as_deref())?)
-        } else {
-            None
-        };
-        let options = ProxyOptions {
-            max_backoff: FRONT_PAUSE,
-            ..self.proxy_options()?
-        };
-        let budget = Budget::new(FRONT_BUDGET);
-        let probe = LeaderClient::new(address.clone(), &options, tls.as_ref(), budget.clone());
-        let options = ProxyOptions {
-            secret,
-            hot_cache: Some(hot_cache),
-            lease_threshold,
-            ..options
-        };
-        let reach = move |at| LeaderClient::new(at, &options, tls.as_ref(), budget.clone());
-        Ok((address.clone().with_database(0), probe, reach))
-    }
-
-    /// Returns the client for the HTTP ports of a front, which finds the next leader by itself.
-    /// Call [`Self::pool`] first, which validates the addresses.
-    ///
-    /// # Errors
-    ///
-    /// If the files cannot be read.
-    pub fn gateway_client(
-        &self,
-        at: Address,
-        secret: Option<Secret>,
-        hot_cache: HotCache,
-        lease_threshold: Option<NonZero<u32>>,
-        failover_wait: Duration,
-        connections: usize,
-    ) -> Result<LeaderClient> {
-        let tls = at.is_tls().then(|| TlsClient::new(self.ca_file.as_deref()));
-        let options = ProxyOptions {
-            connections,
-            max_backoff: FRONT_PAUSE,
-            secret,
-            hot_cache: Some(hot_cache),
-            lease_threshold,
-            ..self.proxy_options()?
-        };
-        let (tls, budget) = (tls.transpose()?, Budget::new(FRONT_BUDGET));
-        let client = LeaderClient::with_failover(at, &options, tls.as_ref(), budget, failover_wait);
-        Ok(client)
+    /// Returns whether a password for the Redis port was given.
+    pub fn has_login(&self) -> bool {
+        let has_login = |server: &Server| server.address().and_then(Address::login).is_some();
+        self.password_file.is_some() || self.given.iter().any(has_login)
     }
 
     fn login(&self) -> Result<Option<Login>> {
@@ -273,24 +303,43 @@ impl Servers {
 
     /// Returns whether the flags select database 0 of a single cache.
     pub fn is_one_default_database(&self) -> bool {
-        self.addresses.len() == 1 && self.addresses().all(|it| it.database() == 0)
+        let servers = self.servers();
+        servers.iter().filter_map(Server::address).count() <= 1 && self.first_database() == 0
     }
 
     /// Returns the database that the flags select in the first cache.
     pub fn first_database(&self) -> u32 {
-        self.addresses()
-            .next()
-            .map_or(0, |address| address.database())
+        let of_address = || Some(self.given.iter().find_map(Server::address)?.database());
+        self.db.or_else(of_address).unwrap_or(0)
     }
 
-    /// Returns the addresses with `--db` applied.
-    fn addresses(&self) -> impl Iterator<Item = Address> {
-        let select = |address: &Address| {
-            let database = self.db.unwrap_or(address.database());
-            address.clone().with_database(database)
+    /// Returns the given or the default addresses, with `--db` applied.
+    fn servers(&self) -> Vec<Server> {
+        let servers = match &self.given[..] {
+            [] => slice::from_ref(Server::by_default()),
+            given => given,
         };
-        self.addresses.iter().map(select)
+        let select = |server: &Server| match server.address() {
+            Some(address) => Server::Redis(self.with_database(address.clone())),
+            None => server.clone(),
+        };
+        servers.iter().map(select).collect()
     }
+
+    fn with_database(&self, address: Address) -> Address {
+        let database = self.db.unwrap_or(address.database());
+        address.with_database(database)
+    }
+}
+
+/// Returns the token in `HF_TOKEN`, which may have quotes or start with `Bearer`.
+pub fn hub_token() -> Option<String> {
+    let value = env::var("HF_TOKEN").ok()?;
+    let token = match unquote(&value).split_once(' ') {
+        Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => token.trim(),
+        _ => unquote(&value),
+    };
+    (!token.is_empty()).then(|| token.to_owned())
 }
 
 /// Reads a password from `file`, without trailing white space.
@@ -303,78 +352,6 @@ pub fn read_password(file: &Path) -> Result<String> {
     let password = read_secret_file(file).with_context(what)?;
     let password = String::from_utf8(password).with_context(what)?;
     Ok(password.trim_ascii_end().to_owned())
-}
-
-/// Connects, runs `operation` until it completes or a signal arrives, and then runs `close`.
-///
-/// The client reports aborted writes and finished reads to the proxies in the background. `close`
-/// waits for those reports, so that the proxies need not wait for a timeout.
-fn run<T>(
-    connecting: impl Future<Output = Result<T>>,
-    operation: impl AsyncFnOnce(&T) -> Result<()>,
-    close: impl AsyncFnOnce(&T),
-) -> Result<()> {
-    block_on(Box::pin(async {
-        let mut stop = Box::pin(stop()?);
-        let cache = tokio::select! {
-            connected = connecting => connected?,
-            stopped = &mut stop => return Err(stopped.into()),
-        };
-        let outcome = tokio::select! {
-            outcome = operation(&cache) => outcome,
-            stopped = &mut stop => Err(stopped.into()),
-        };
-        let _ = time::timeout(CLOSE_TIMEOUT, close(&cache)).await;
-        outcome
-    }))
-}
-
-fn block_on(command: LocalBoxFuture<'_, Result<()>>) -> Result<()> {
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let runtime = Builder::new_multi_thread()
-        .worker_threads(cores.min(THREADS))
-        .enable_all()
-        .build()?;
-    let outcome = runtime.block_on(command);
-    // Do not wait for a DNS lookup that is still running.
-    runtime.shutdown_background();
-    outcome
-}
-
-/// Runs `operation`, which needs no connection to a proxy, until it ends or a signal arrives.
-///
-/// # Errors
-///
-/// The error of `operation`, or the signal.
-pub fn run_unconnected(operation: impl AsyncFnOnce() -> Result<()>) -> Result<()> {
-    run(
-        async { Ok(()) },
-        async |()| operation().await,
-        async |()| (),
-    )
-}
-
-/// Installs handlers for SIGINT and SIGTERM, and returns a future that waits for either.
-fn stop() -> io::Result<impl Future<Output = ExitReason>> {
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
-    Ok(async move {
-        let kind = tokio::select! {
-            _ = interrupt.recv() => SignalKind::interrupt(),
-            _ = terminate.recv() => SignalKind::terminate(),
-        };
-        ExitReason::Signal(kind.as_raw_value() as u8)
-    })
-}
-
-/// Parses an address. It rejects a bare host name, so that a typo fails before connecting.
-fn address(text: &str) -> Result<Address, String> {
-    let after_host = text.rsplit(']').next().unwrap_or_default();
-    if !text.contains("://") && !after_host.contains(':') {
-        return Err("expected HOST:PORT or redis://HOST:PORT".into());
-    }
-    text.parse()
-        .map_err(|error: ParseAddressError| error.to_string())
 }
 
 /// Parses a duration that must be greater than zero.
@@ -396,32 +373,6 @@ mod tests {
     struct Line {
         #[command(flatten)]
         servers: Servers,
-    }
-
-    #[test]
-    fn address_requires_host_and_port() {
-        for (text, expected) in [
-            ("cache:6378", "cache:6378"),
-            (" [::1]:6378/", "[::1]:6378"),
-            ("redis://cache:6378", "cache:6378"),
-            ("redis://cache", "cache:6379"),
-            ("redis://default:secret@cache:6378/0", "cache:6378"),
-            ("redis://[::1]", "[::1]:6379"),
-        ] {
-            assert_eq!(address(text).unwrap().as_str(), expected, "{text:?}");
-        }
-        for text in [
-            "",
-            "cache",
-            "cache:",
-            ":6378",
-            "cache:port",
-            "cache:65536",
-            "[::1]",
-            "redis://cache:6378/one",
-        ] {
-            assert!(address(text).is_err(), "{text:?}");
-        }
     }
 
     #[test]

@@ -9,7 +9,7 @@
 //! - `writer`: splits an object into parts; `upload`: stores one object or part;
 //! - `origin`: waits for the cache's transfers to and from an origin;
 //! - `request`, `response` and `documents`: what is sent and received;
-//! - `gateways`: the connection pool; `endpoint`: one address; `retry`: when to send again.
+//! - `gateways`: the connection pool; `endpoint`: its addresses; `retry`: when to send again.
 
 mod documents;
 mod endpoint;
@@ -20,7 +20,7 @@ pub(crate) mod object_info;
 pub(crate) mod options;
 mod origin;
 pub(crate) mod read;
-pub(crate) mod request;
+mod request;
 mod response;
 pub(crate) mod retry;
 mod upload;

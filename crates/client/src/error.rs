@@ -136,6 +136,10 @@ impl Error {
         Self { text, ..self }
     }
 
+    pub(crate) fn with_kind(self, kind: ErrorKind) -> Self {
+        Self { kind, ..self }
+    }
+
     const fn constant(kind: ErrorKind, text: &'static str) -> Self {
         Self {
             kind,

@@ -1,12 +1,19 @@
 //! The [`Client`] type, connection setup and single-key operations.
 
-use std::time::Duration;
+use std::{error::Error as _, fs, io, time::Duration};
 
 use infinicache_remote::{Address, LeaderClient, ProxySet};
 
-#[cfg(doc)]
-use crate::error::ErrorKind;
-use crate::{error::Error, metadata::Metadata, options::ClientOptions};
+use crate::{
+    address::{
+        probe::{Api, Dialer},
+        site::{Site, is_http_url},
+        variables::Variables,
+    },
+    error::{Error, ErrorKind},
+    metadata::Metadata,
+    options::ClientOptions,
+};
 
 /// A client for one cache, or for several that share the key space.
 ///
@@ -39,7 +46,8 @@ impl Client {
     /// Connects to the proxies at `addresses` with the default [`ClientOptions`].
     ///
     /// An address is either `host:port` or a Redis URL,
-    /// `redis://[user:password@]host:port[/database]`. Use `rediss://` for TLS.
+    /// `redis://[user:password@]host:port[/database]`. Use `rediss://` for TLS. It may also name the
+    /// cache's S3 port or mirror: see [`ClientOptions::locate`].
     ///
     /// # Errors
     ///
@@ -49,6 +57,30 @@ impl Client {
         addresses: impl IntoIterator<Item = A>,
     ) -> Result<Self, Error> {
         ClientOptions::default().connect(addresses).await
+    }
+
+    /// Connects to the cache that the environment names, as [`BucketClient::from_env`](crate::BucketClient::from_env)
+    /// does. The password is in the file `INFINICACHE_PASSWORD_FILE`.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`Self::connect`], and [`ErrorKind::Io`] if the file cannot be read.
+    pub async fn from_env() -> Result<Self, Error> {
+        let (options, servers) = {
+            let variables = Variables::of_process();
+            let mut options = ClientOptions::default();
+            if let Some(file) = variables.ca_file() {
+                options = options.authorities(file);
+            }
+            if let Some(file) = variables.get("INFINICACHE_PASSWORD_FILE") {
+                let text = format!("cannot read INFINICACHE_PASSWORD_FILE {file}");
+                let password = fs::read_to_string(file)
+                    .map_err(|source| Error::with_source(ErrorKind::Io, text, source))?;
+                options = options.password(password.trim_ascii_end());
+            }
+            (options, variables.servers())
+        };
+        options.connect(servers).await
     }
 
     /// Returns the metadata of the value of `key`, without reading the value.
@@ -153,7 +185,9 @@ impl Client {
         self.proxies.buffered_bytes()
     }
 
-    pub(crate) fn proxies(&self) -> &ProxySet {
+    /// Returns the connections, for the administrative requests of the `infinicache` command.
+    #[doc(hidden)]
+    pub fn proxies(&self) -> &ProxySet {
         &self.proxies
     }
 
@@ -190,22 +224,86 @@ impl ClientOptions {
         self,
         addresses: impl IntoIterator<Item = A>,
     ) -> Result<Client, Error> {
-        let addresses = addresses.into_iter().map(|text| text.as_ref().try_into());
+        let texts = Vec::from_iter(addresses.into_iter().map(|text| text.as_ref().to_owned()));
+        let located = self.locate(texts).await?;
+        let addresses = located.iter().map(Address::try_from);
         let addresses: Vec<Address> = addresses
             .collect::<Result<_, _>>()
             .map_err(Error::from_engine)?;
-        let (deadline, failover_wait) = (self.proxy.deadline, self.failover_wait);
+        let error = match self.connect_to(addresses.clone()).await {
+            Err(error) if is_other_protocol(&error) => error,
+            result => return result,
+        };
+        // Asking only now saves each client of a Redis port a connection.
+        let corrected = Box::pin(self.correct(addresses.clone())).await?;
+        if corrected == addresses {
+            return Err(error);
+        }
+        self.connect_to(corrected).await
+    }
+
+    /// Returns the addresses of the Redis ports that `addresses` stand for.
+    ///
+    /// If there are only `http://` and `https://` URLs, their servers are asked. Otherwise the result has the other
+    /// addresses, unchanged. So a list can name several ports of a cache that is behind forwarded ports.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no URL leads to a Redis port: its server is unreachable, is no infinicache, is too old to name its
+    /// ports, or is behind a forwarded port.
+    pub async fn locate(&self, mut addresses: Vec<String>) -> Result<Vec<String>, Error> {
+        if addresses.is_empty() || !addresses.iter().all(|text| is_http_url(text)) {
+            addresses.retain(|text| !is_http_url(text));
+            return Ok(addresses);
+        }
+        let sites = addresses.iter().map(|text| Site::parse(text));
+        let sites: Vec<Site> = sites.collect::<Result<_, _>>()?;
+        // The URLs in a list belong to one cache, so they must not shard its keys.
+        let found = Box::pin(self.dialer().find_any(&sites, Api::Redis)).await?;
+        Ok(vec![found.to_string()])
+    }
+
+    /// Replaces each address that names an HTTP port with that of the Redis port.
+    async fn correct(&self, mut addresses: Vec<Address>) -> Result<Vec<Address>, Error> {
+        let dialer = self.dialer();
+        for address in &mut addresses {
+            let site = Site::of_redis(address);
+            let Ok(server) = dialer.identify(&site).await else {
+                continue;
+            };
+            let found = dialer.follow(&site, server, Api::Redis).await?;
+            let mut found = Address::try_from(found.to_string()).map_err(Error::from_engine)?;
+            if let Some(login) = address.login() {
+                found = found.or_login(login.clone());
+            }
+            *address = found.with_database(address.database());
+        }
+        Ok(addresses)
+    }
+
+    fn dialer(&self) -> Dialer {
+        Dialer::new(self.authorities.clone(), self.proxy.deadline)
+    }
+
+    async fn connect_to(&self, addresses: Vec<Address>) -> Result<Client, Error> {
         let connecting = ProxySet::connect_with_failover(
             addresses,
-            self.proxy,
-            self.authorities,
+            self.proxy.clone(),
+            self.authorities.clone(),
             self.budget,
-            failover_wait,
+            self.failover_wait,
         );
         Ok(Client {
             proxies: connecting.await.map_err(Error::from_engine)?,
-            deadline,
-            failover_wait,
+            deadline: self.proxy.deadline,
+            failover_wait: self.failover_wait,
         })
     }
+}
+
+/// Returns whether a server has replied with something other than the Redis protocol.
+fn is_other_protocol(error: &Error) -> bool {
+    let cause = error.source().and_then(|it| it.downcast_ref::<io::Error>());
+    error.kind() == ErrorKind::Protocol
+        || cause.is_some_and(|cause| cause.kind() == io::ErrorKind::InvalidData)
 }

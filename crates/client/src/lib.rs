@@ -1,6 +1,7 @@
 #![doc = include_str!("../README.md")]
 #![forbid(unsafe_code)]
 
+mod address;
 mod batch;
 mod buckets;
 #[cfg(feature = "object_store")]
@@ -24,7 +25,7 @@ mod value_source;
 
 pub use buckets::{
     handle::{Bucket, BucketClient},
-    object_info::{ObjectInfo, ObjectPage},
+    object_info::{ObjectInfo, ObjectPage, ReadTotals},
     options::{BucketOptions, ListOptions, ObjectOptions},
     read::ObjectReader,
     writer::ObjectWriter,

@@ -25,6 +25,7 @@ use infinicache_pages::LeaderPages;
 use infinicache_remote::LeaderClient;
 use infinicache_s3::S3Options;
 use infinicache_socket::{Keepalive, client_listener::ClientListener, tls::TlsServer};
+use infinicache_wire::ports::Ports;
 use prometheus_client::registry::Registry;
 use tokio::time;
 use tokio_util::sync::CancellationToken;
@@ -37,6 +38,9 @@ const LEADER_CONNECTIONS: usize = 256;
 
 /// How often a gateway with requests tells the leader that the cache is in use.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The name of the mirror port in logs and metrics.
+const MIRROR_API: &str = "mirror";
 
 /// The flags of the HTTP ports.
 #[derive(Args, Clone, Debug)]
@@ -99,9 +103,14 @@ impl GatewayOptions {
         self.s3.is_enabled() || self.mirror.is_enabled()
     }
 
-    /// Returns the S3 port, if it is opened.
-    pub fn s3_port(&self) -> Option<u16> {
-        self.s3.is_enabled().then_some(self.s3.s3_port)
+    /// Returns the client ports of a process that has these Redis ports.
+    pub fn ports(&self, redis: u16, rediss: Option<u16>) -> Ports {
+        Ports {
+            redis: Some(redis),
+            rediss,
+            s3: self.s3.is_enabled().then_some(self.s3.s3_port),
+            mirror: self.mirror.is_enabled().then_some(self.mirror.mirror_port),
+        }
     }
 
     /// Validates the options, for a cache that has a password or users if `requires_login`.
@@ -186,6 +195,7 @@ struct Api {
     listeners: Vec<ClientListener>,
     handler: Arc<dyn Handler>,
     metrics: HttpMetrics,
+    is_mirror: bool,
 }
 
 impl Gateway {
@@ -219,6 +229,7 @@ impl Gateway {
                 listeners,
                 handler,
                 metrics,
+                is_mirror: name == MIRROR_API,
             });
         };
         if options.s3.is_enabled() {
@@ -244,7 +255,7 @@ impl Gateway {
             metrics.register(registry.sub_registry_with_prefix("mirror"));
             let mirror = Mirror::new(&options.mirror, &context.origins, store, &metrics)?;
             tasks.push(mirror.follow_credentials());
-            add("mirror", &mut registry, ports.mirror, mirror);
+            add(MIRROR_API, &mut registry, ports.mirror, mirror);
         }
         let sources = Sources {
             mirrors: options.mirror.clone(),
@@ -274,7 +285,8 @@ impl Gateway {
         let mut tasks = self.tasks;
         tasks.push(heartbeat(self.store, metrics).boxed());
         let serve = |api: Api| {
-            let (server, stop) = (self.server.clone(), stop.clone());
+            let (mut server, stop) = (self.server.clone(), stop.clone());
+            server.announcement.is_mirror = api.is_mirror;
             infinicache_http::serve(api.listeners, api.handler, server, api.metrics, stop)
         };
         let working = OptionFuture::from(self.worker.map(|worker| worker.run(stop.clone())));

@@ -32,6 +32,7 @@
 //! - [`front`]: the protocol between a front and the leader;
 //! - [`key_lease`]: how a front reads without asking the leader;
 //! - [`s3_direct`]: how an S3 client exchanges bytes with the nodes;
+//! - [`ports`]: how a client finds the other ports of a server;
 //! - [`class`]: node classes;
 //! - [`LinkEncryption`]: whether links are encrypted;
 //! - [`secret`]: proofs of the pool's shared secret.
@@ -65,6 +66,7 @@ pub mod message;
 pub mod outbox;
 pub mod pages;
 pub mod pins;
+pub mod ports;
 pub mod protocol;
 pub mod s3_direct;
 pub mod secret;

@@ -24,7 +24,7 @@ use crate::connect::{Servers, positive_duration};
 
 #[derive(Args)]
 // The clients of a front select their own database.
-#[command(mut_arg("db", |db| db.hide(true)))]
+#[command(mut_arg("db", |db| db.hide(true)), mut_arg("mirror_url", |url| url.hide(true)))]
 pub struct Front {
     /// Address to listen on for Redis clients
     #[arg(
@@ -87,6 +87,7 @@ impl Front {
             let stop = signals::stop()?;
             let secret = self.secret.load_if_any()?;
             self.gateway.check(false)?;
+            self.servers.locate_for_front().await?;
             let (hot_cache, failover_wait) = (self.hot_cache.create(), self.failover_wait);
             let lease_threshold = NonZero::new(self.hot_cache.lease_threshold);
             let (first, probe, reach) =
@@ -135,6 +136,8 @@ impl Front {
                 has_secret,
                 server: Default::default(),
             };
+            let own_ports = self.gateway.ports(listener.local_addr()?.port(), None);
+            context.server.announcement.ports = own_ports;
             context.server.max_connections = max_http_connections();
             let gateway = Gateway::new(&self.gateway, ports.await?, context)?;
             let stopping = CancellationToken::new();
@@ -144,7 +147,7 @@ impl Front {
                 failover_wait: self.failover_wait,
                 has_secret,
                 origins: policies.filter(|_| has_secret).map(|it| it as _),
-                s3_port: self.gateway.s3_port(),
+                ports: own_ports,
                 ..FrontOptions::default()
             };
             let listeners = vec![Arc::new(listener).into()];

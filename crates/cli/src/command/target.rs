@@ -5,7 +5,9 @@ use std::path::PathBuf;
 use anyhow::Result;
 use clap::{ArgMatches, Args, Command, FromArgMatches, parser::ValueSource};
 use infinicache_bench::target::Target;
+use infinicache_client::ClientOptions;
 use infinicache_remote::Login;
+use tokio::runtime::Builder;
 
 use crate::{connect::read_password, exit::ExitReason};
 
@@ -76,7 +78,11 @@ impl TargetArgs {
             }
             Some(target) => target.clone(),
             None if self.is_server_explicit || use_environment => {
-                Target::from_servers(&flags.server)
+                let mut servers = flags.server.clone();
+                if !self.is_server_explicit {
+                    servers = redis_ports(&servers)?;
+                }
+                Target::from_servers(&servers)
                     .map_err(|error| ExitReason::Invalid(format!("invalid --server: {error}")))?
             }
             None => DEFAULT_SERVER.parse()?,
@@ -99,6 +105,18 @@ impl TargetArgs {
         }
         Ok(target)
     }
+}
+
+/// Returns the Redis ports of the cache in `INFINICACHE_SERVERS`, which may name its other ports.
+fn redis_ports(servers: &str) -> Result<String> {
+    let addresses = Vec::from_iter(servers.split(',').map(str::to_owned));
+    // A URL with a path is a web server's directory.
+    if servers.trim().trim_end_matches('/').matches('/').count() > 2 * addresses.len() {
+        return Ok(servers.to_owned());
+    }
+    let runtime = Builder::new_current_thread().enable_all().build()?;
+    let located = runtime.block_on(ClientOptions::default().locate(addresses))?;
+    Ok(located.join(","))
 }
 
 impl FromArgMatches for TargetArgs {

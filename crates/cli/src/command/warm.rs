@@ -125,9 +125,10 @@ impl Warm {
         let mut count = 0;
         if !artifacts.is_empty() {
             connect::run_unconnected(async || {
+                let mirror_url = self.servers.mirror_url().await?;
                 count = self
                     .mirrored
-                    .warm(&artifacts, self.concurrency, self.quiet)
+                    .warm(&mirror_url, &artifacts, self.concurrency, self.quiet)
                     .await?;
                 Ok(())
             })?;

@@ -1,176 +1,136 @@
-//! Connects to the gateway at one address.
+//! The addresses at which a client reaches a gateway or a mirror.
 
-use std::{io, time::Duration};
-
-use infinicache_engine::Error as EngineError;
-use infinicache_remote::{Address, Halves};
-use infinicache_socket::{Keepalive, maybe_tls::plain, tls::TlsClient};
-use infinicache_wire::s3_direct::{PORT_COMMAND, PORT_PREFIX};
-use tokio::{
-    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
-    sync::OnceCell,
-    time,
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering::Relaxed},
 };
 
+use tokio::sync::OnceCell;
+
 use super::options::BucketOptions;
-use crate::error::{Error, ErrorKind};
+use crate::{
+    address::{
+        probe::{Api, Dialer, Server},
+        search::DEFAULT_MIRROR,
+        site::Site,
+    },
+    error::{Error, ErrorKind},
+};
 
-/// The timeout for opening a TCP connection, including name resolution.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The address of a proxy, a front or their load balancer.
+/// The configured addresses of one cache.
 #[derive(Debug)]
-pub(super) struct Endpoint {
-    host: String,
-    /// The configured port, which may be the Redis port.
-    port: u16,
-    s3_port: OnceCell<u16>,
-    pub(super) is_tls: bool,
+pub(super) struct Addresses {
+    pub(super) sites: Vec<Site>,
+    pub(super) dialer: Dialer,
+    mirror_url: Option<String>,
+    hub_endpoint: Option<String>,
+    found_mirror: OnceCell<String>,
+}
+
+impl Addresses {
+    pub(super) fn new(sites: Vec<Site>, options: &BucketOptions) -> Self {
+        Self {
+            sites,
+            dialer: Dialer::new(options.authorities.clone(), options.deadline),
+            mirror_url: options.mirror_url.clone(),
+            hub_endpoint: options.hub_endpoint.clone(),
+            found_mirror: OnceCell::new(),
+        }
+    }
+
+    pub(super) async fn mirror_url(&self) -> Result<&str, Error> {
+        if let Some(url) = &self.mirror_url {
+            return Ok(url);
+        }
+        let find = async || {
+            let hub = self.hub_endpoint.as_deref();
+            let finding = self.dialer.find_mirror(hub, &self.sites, DEFAULT_MIRROR);
+            Box::pin(finding).await.map(|site| site.to_string())
+        };
+        Ok(self.found_mirror.get_or_try_init(find).await?)
+    }
+
+    /// Returns whether the mirror may turn out to use TLS.
+    fn may_have_tls_mirror(&self) -> bool {
+        let is_tls = |url: &String| Site::of_url(url).is_some_and(|site| site.is_tls);
+        match &self.mirror_url {
+            Some(url) => is_tls(url),
+            None => self.hub_endpoint.iter().any(is_tls) || self.sites.iter().any(|it| it.is_tls),
+        }
+    }
+}
+
+/// A way to reach a proxy, a front or their load balancer.
+#[derive(Debug)]
+pub(super) enum Endpoint {
+    /// A configured address, which may name any port.
+    Given {
+        site: Site,
+        /// True while a URL is taken for the right port, which saves a request.
+        is_assumed: AtomicBool,
+        found: OnceCell<Site>,
+    },
+    /// The mirror that follows from the addresses of a cache.
+    MirrorOf(Arc<Addresses>),
 }
 
 impl Endpoint {
-    /// Parses the URL of an S3 port, or the address of a Redis port.
-    pub(super) fn parse(text: &str) -> Result<Self, Error> {
-        let text = text.trim();
-        let scheme = text.split_once("://").map(|it| it.0.to_ascii_lowercase());
-        let endpoint = match scheme.as_deref() {
-            Some(scheme @ ("http" | "https")) => Self::of_url(text, scheme == "https"),
-            _ => Self::of_redis(&Address::try_from(text).map_err(Error::from_engine)?),
-        };
-        // The text may contain a password.
-        let expected = "invalid address: expected a host and a port, without a path or a database";
-        endpoint.ok_or(Error::new(ErrorKind::InvalidInput, expected))
-    }
-
-    fn of_url(text: &str, is_tls: bool) -> Option<Self> {
-        let url = text.parse::<http::Uri>().ok()?;
-        let host = url.host().filter(|it| !it.is_empty())?;
-        let port = match url.authority()?.as_str().strip_prefix(host)? {
-            "" if is_tls => 443,
-            "" => 80,
-            port => port.strip_prefix(':')?.parse().ok()?,
-        };
-        (url.path() == "/" && url.query().is_none()).then(|| Self {
-            host: host.to_owned(),
-            port,
-            s3_port: port.into(),
-            is_tls,
-        })
-    }
-
-    fn of_redis(address: &Address) -> Option<Self> {
-        let (host, port) = address.as_str().rsplit_once(':')?;
-        (address.database() == 0).then_some(Self {
-            host: host.to_owned(),
-            port: port.parse().ok()?,
-            s3_port: OnceCell::new(),
-            is_tls: address.is_tls(),
-        })
-    }
-
-    /// Returns a new connection to the S3 port, and its `host:port`.
-    pub(super) async fn connect(
-        &self,
-        tls: Option<&TlsClient>,
-        timeout: Duration,
-    ) -> Result<(Halves, String), Error> {
-        // TCP also gives up on a gateway that leaves a body unread while the write waits for a flush.
-        let keepalive = if timeout > BucketOptions::default().deadline {
-            Keepalive::after(timeout / 2)
-        } else {
-            Keepalive::INTERNAL
-        };
-        let connecting = async {
-            let port = *self.s3_port.get_or_try_init(|| self.ask_port(tls)).await?;
-            let halves = self
-                .dial(port, tls, keepalive)
-                .await
-                .map_err(|it| self.error(port, it))?;
-            Ok((halves, format!("{}:{port}", self.host)))
-        };
-        let result = time::timeout(timeout, connecting).await;
-        result.map_err(|it| self.error(self.port, it.into()))?
-    }
-
-    async fn ask_port(&self, tls: Option<&TlsClient>) -> Result<u16, Error> {
-        let mut reply = String::new();
-        let asking = async {
-            let (reader, mut writer) = self.dial(self.port, tls, Keepalive::INTERNAL).await?;
-            writer
-                .write_all(format!("{PORT_COMMAND}\r\n").as_bytes())
-                .await?;
-            BufReader::new(reader.take(256)).read_line(&mut reply).await
-        };
-        asking.await.map_err(|it| self.error(self.port, it))?;
-        let reply = reply.trim_end().trim_start_matches('-');
-        let port = reply
-            .strip_prefix(PORT_PREFIX)
-            .and_then(|it| it.parse().ok());
-        port.ok_or_else(|| {
-            let kind = match reply.split(' ').next() {
-                Some("" | "INDOUBT" | "LOADING" | "TRYAGAIN") => ErrorKind::Unreachable,
-                _ => ErrorKind::InvalidInput,
-            };
-            let Self { host, port, .. } = self;
-            let text = format!(
-                "{host}:{port} did not name its S3 port ({reply:?}); use rediss:// for a TLS port, \
-                 or the S3 port's http:// or https:// URL"
-            );
-            Error::new(kind, text)
-        })
-    }
-
-    async fn dial(
-        &self,
-        port: u16,
-        tls: Option<&TlsClient>,
-        keepalive: Keepalive,
-    ) -> io::Result<Halves> {
-        let address = format!("{}:{port}", self.host);
-        let connecting = infinicache_socket::connect(&address, keepalive, |_| Ok(()));
-        let stream = time::timeout(CONNECT_TIMEOUT, connecting).await??;
-        match tls.filter(|_| self.is_tls) {
-            Some(tls) => tls.connect(stream, &self.host).await,
-            None => Ok(plain(stream)),
+    pub(super) fn new(site: Site, options: &BucketOptions) -> Self {
+        Self::Given {
+            is_assumed: (site.is_http && !options.requires_cache).into(),
+            site,
+            found: OnceCell::new(),
         }
     }
 
-    fn error(&self, port: u16, source: io::Error) -> Error {
-        Error::from_engine(EngineError::Connection {
-            address: format!("{}:{port}", self.host),
-            source,
-            is_sent: false,
-        })
+    pub(super) fn is_tls(&self) -> bool {
+        match self {
+            Self::Given { site, .. } => site.is_tls,
+            Self::MirrorOf(addresses) => addresses.may_have_tls_mirror(),
+        }
+    }
+
+    /// Returns the port for requests, and whether it is only assumed to be the right one.
+    pub(super) async fn site(&self, addresses: &Addresses) -> Result<(Site, bool), Error> {
+        match self {
+            Self::MirrorOf(cache) => Ok((Site::parse(cache.mirror_url().await?)?, false)),
+            Self::Given {
+                site, is_assumed, ..
+            } if is_assumed.load(Relaxed) => Ok((site.clone(), true)),
+            Self::Given { site, found, .. } => {
+                let found = found.get_or_try_init(|| Box::pin(find_gateway(site, addresses)));
+                Ok((found.await?.clone(), false))
+            }
+        }
+    }
+
+    /// Makes the next connection ask the server which port it is.
+    pub(super) fn stop_assuming(&self) {
+        if let Self::Given { is_assumed, .. } = self {
+            is_assumed.store(false, Relaxed);
+        }
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_http_urls_name_the_s3_port() {
-        for (text, expected) in [
-            ("HTTPS://cache/\r\n", ("cache", Some(&443), true)),
-            ("http://[::1]:9000", ("[::1]", Some(&9000), false)),
-            ("cache:6378", ("cache", None, false)),
-            ("rediss://me:secret@cache:1", ("cache", None, true)),
-        ] {
-            let it = Endpoint::parse(text).unwrap();
-            assert_eq!((&it.host[..], it.s3_port.get(), it.is_tls), expected);
-        }
-        for text in [
-            "",
-            "http://",
-            "http://a:99999",
-            "http://a/b",
-            "http://a:b@a",
-            "redis://a:1/2",
-        ] {
-            assert_eq!(
-                Endpoint::parse(text).unwrap_err().kind(),
-                ErrorKind::InvalidInput
-            );
+async fn find_gateway(site: &Site, addresses: &Addresses) -> Result<Site, Error> {
+    let dialer = &addresses.dialer;
+    let server = dialer.identify(site).await?;
+    // Beside a forwarded Redis port, a given URL is more reliable than the server's own number.
+    if let Server::Cache {
+        api: Api::Redis,
+        is_mapped: true,
+        ..
+    } = server
+    {
+        let urls = Vec::from_iter(addresses.sites.iter().filter(|it| it.is_http).cloned());
+        if !urls.is_empty() {
+            return dialer.find_any(&urls, Api::S3).await;
         }
     }
+    dialer.follow(site, server, Api::S3).await
+}
+
+/// Returns the error of a request that went to the wrong port and had no effect. Its retry finds the right one.
+pub(super) fn misdirected(site: &Site) -> Error {
+    Error::new(ErrorKind::Contended, format!("{site} is not an S3 port"))
 }

@@ -4,7 +4,7 @@ use std::{
     io,
     pin::pin,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
     time::{Duration, Instant},
@@ -15,13 +15,14 @@ use futures_util::{
     StreamExt, TryStreamExt,
     stream::{self, BoxStream},
 };
-use http::HeaderMap;
+use http::{HeaderMap, HeaderValue, StatusCode};
 use hyper::{body::Frame, client::conn::http1};
 use hyper_util::rt::TokioIo;
 use infinicache_engine::Budget;
 use infinicache_host::{clock, random, task};
 use infinicache_remote::NodeLinks;
-use infinicache_socket::tls::TlsClient;
+use infinicache_socket::Keepalive;
+use infinicache_wire::ports::FOR_S3_HEADER;
 use parking_lot::Mutex;
 use tokio::{
     runtime::Handle,
@@ -32,13 +33,21 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     documents::Outcome,
-    endpoint::Endpoint,
+    endpoint::{Addresses, Endpoint, misdirected},
+    object_info::ReadTotals,
     options::BucketOptions,
     request::{Body, Request},
     response::{Response, broken, timed_out},
     retry::{self, Retry},
 };
-use crate::error::{Error, ErrorKind};
+use crate::{
+    address::{
+        probe::{Api, Server},
+        search::not_a_cache,
+        site::Site,
+    },
+    error::{Error, ErrorKind},
+};
 
 /// The maximum number of concurrent requests.
 const MAX_CONNECTIONS: usize = 64;
@@ -58,9 +67,12 @@ pub(super) struct Gateways {
     pub(super) runtime: Handle,
     /// Held during an announcement, so that the cache gets the files of a model in order.
     pub(super) announcing: tokio::sync::Mutex<()>,
+    pub(super) read_totals: Mutex<ReadTotals>,
+    pub(super) addresses: Arc<Addresses>,
     endpoints: Vec<Endpoint>,
     next_endpoint: AtomicUsize,
-    tls: Option<TlsClient>,
+    /// The message about a server that has turned out to be no cache.
+    other_server: OnceLock<String>,
     /// The idle connections, each with the time of its last use.
     idle: Arc<Mutex<Vec<(Connection, Instant)>>>,
     permits: Arc<Semaphore>,
@@ -69,7 +81,11 @@ pub(super) struct Gateways {
 
 #[derive(Debug)]
 struct Connection {
+    site: Site,
+    /// The value of `Host`.
     host: String,
+    /// The index of the endpoint, if its URL is only assumed to name the right port.
+    assumed_endpoint: Option<usize>,
     sender: http1::SendRequest<Body>,
     _driver: AbortOnDropHandle<hyper::Result<()>>,
 }
@@ -82,16 +98,24 @@ pub(super) struct Checkout<'a> {
 }
 
 impl Gateways {
-    pub(super) fn new(endpoints: Vec<Endpoint>, options: BucketOptions) -> Result<Self, Error> {
+    pub(super) fn new(
+        addresses: Arc<Addresses>,
+        endpoints: Vec<Endpoint>,
+        options: BucketOptions,
+    ) -> Result<Self, Error> {
         let invalid = |text: String| Error::new(ErrorKind::InvalidInput, text);
         if endpoints.is_empty() {
             return Err(invalid("at least one address is required".into()));
         }
         let runtime = Handle::try_current().map_err(|it| invalid(it.to_string()))?;
-        let is_tls = endpoints.iter().any(|it| it.is_tls);
-        let tls = is_tls.then(|| TlsClient::new(options.authorities.as_deref()));
+        let is_tls = endpoints.iter().any(Endpoint::is_tls);
+        if addresses.sites.iter().any(|site| site.is_tls) {
+            addresses.dialer.tls()?;
+        }
         Ok(Self {
-            tls: tls.transpose().map_err(|it| invalid(it.to_string()))?,
+            addresses,
+            other_server: OnceLock::new(),
+            read_totals: Mutex::default(),
             nodes: options
                 .is_direct
                 .then(|| NodeLinks::new(Budget::new(options.budget), is_tls)),
@@ -188,25 +212,62 @@ impl Gateways {
     async fn open(&self) -> Result<Connection, Error> {
         let first = self.next_endpoint.fetch_add(1, Relaxed) % self.endpoints.len();
         let mut index = first;
-        let ((reader, writer), host) = loop {
-            let connecting =
-                self.endpoints[index].connect(self.tls.as_ref(), self.options.deadline);
+        loop {
+            let result = self.open_at(index).await;
             index = (index + 1) % self.endpoints.len();
-            match connecting.await {
-                Err(_) if index != first => {}
-                result => break result?,
+            if result.is_ok() || index == first {
+                return result;
             }
+        }
+    }
+
+    async fn open_at(&self, index: usize) -> Result<Connection, Error> {
+        // TCP also gives up on a gateway that leaves a body unread while the write waits for a flush.
+        let keepalive = if self.options.deadline > BucketOptions::default().deadline {
+            Keepalive::after(self.options.deadline / 2)
+        } else {
+            Keepalive::INTERNAL
         };
+        let (site, is_assumed) = self.endpoints[index].site(&self.addresses).await?;
+        let (reader, writer) = self.addresses.dialer.dial(&site, keepalive).await?;
         let stream = TokioIo::new(tokio::io::join(reader, writer));
         let handshake = http1::Builder::new().max_headers(512).handshake(stream);
         let (sender, driver) = handshake.await.map_err(broken)?;
         self.has_connected.store(true, Relaxed);
         let _driver = AbortOnDropHandle::new(task::spawn(driver));
         Ok(Connection {
-            host,
+            host: site.authority(),
+            site,
+            assumed_endpoint: is_assumed.then_some(index),
             sender,
             _driver,
         })
+    }
+
+    /// Returns the message for a response that shows its server to be no cache, and reports the first such one.
+    fn check_server(&self, site: &Site, server: Server, headers: &HeaderMap) -> Option<String> {
+        let Server::Other(status) = server else {
+            return None;
+        };
+        // An ingress or a doorman may refuse a request for a cache, but neither serves objects or S3's errors.
+        let content_type = headers.get("content-type").map(HeaderValue::as_bytes);
+        let is_s3 = headers.contains_key("x-amz-request-id")
+            || content_type.is_some_and(|it| it.starts_with(b"application/xml"));
+        let is_served = matches!(status.as_u16(), 200..300 | 302 | 307);
+        if !is_served && !(is_s3 && status.is_client_error()) {
+            return None;
+        }
+        let message = self.other_server.get_or_init(|| {
+            let wanted = if self.options.is_for_mirror {
+                Api::Mirror
+            } else {
+                Api::S3
+            };
+            let message = not_a_cache(site, wanted);
+            (self.options.on_other_server)(&message);
+            message
+        });
+        Some(message.clone())
     }
 }
 
@@ -251,7 +312,17 @@ impl Checkout<'_> {
             Frame::data(piece)
         });
         let body = Body::new(frames.boxed());
-        let mut request = request.to_http(&connection.host, &gateways.options, body, length)?;
+        // Programs may also read a model's files at the URL of a mirror.
+        let options = &gateways.options;
+        let is_for_s3 =
+            !options.is_for_mirror && options.token.is_none() && !request.may_be_for_mirror();
+        let unconfirmed = connection.assumed_endpoint.filter(|_| is_for_s3);
+        let mut request = request.to_http(&connection.host, options, body, length)?;
+        if unconfirmed.is_some() {
+            request
+                .headers_mut()
+                .insert(FOR_S3_HEADER, HeaderValue::from_static("1"));
+        }
         // The gateway sends these while a write waits for a flush.
         let progress = progress_at.clone();
         hyper::ext::on_informational(&mut request, move |_| *progress.lock() = clock::now());
@@ -259,13 +330,40 @@ impl Checkout<'_> {
         let result = loop {
             let remaining = deadline.saturating_sub(clock::now() - *progress_at.lock());
             match time::timeout(remaining, &mut sending).await {
-                Ok(result) => break result.map_err(broken),
+                Ok(Err(error)) if error.is_parse() && unconfirmed.is_some() => break Ok(None),
+                Ok(result) => break result.map(Some).map_err(broken),
                 Err(_) if remaining.is_zero() => break Err(timed_out()),
                 Err(_) => {}
             }
         };
+        let site = &connection.site;
+        let result = result.and_then(|response| {
+            let recognized = response.map(|it| {
+                (
+                    Server::of_response(site.port, it.status(), it.headers()),
+                    it,
+                )
+            });
+            match (recognized, unconfirmed) {
+                (Some((server, response)), _)
+                    if unconfirmed.is_none() || server.api() != Some(Api::Mirror) =>
+                {
+                    Ok((
+                        gateways.check_server(site, server, response.headers()),
+                        response,
+                    ))
+                }
+                // The URL names the mirror or the Redis port.
+                (_, endpoint) => {
+                    endpoint.inspect(|index| gateways.endpoints[*index].stop_assuming());
+                    Err(misdirected(site))
+                }
+            }
+        });
         // The retry needs a new connection, which may lead to another gateway.
-        let is_healthy = result.as_ref().is_ok_and(|it| it.status() != 503);
+        let is_healthy = result
+            .as_ref()
+            .is_ok_and(|(_, response)| response.status() != StatusCode::SERVICE_UNAVAILABLE);
         if !is_healthy {
             gateways
                 .idle
@@ -273,7 +371,8 @@ impl Checkout<'_> {
                 .retain(|it| it.0.host != connection.host);
         }
         let idle = gateways.idle.clone();
-        Ok(Response::new(result?, deadline, move || {
+        let (other_server, response) = result?;
+        Ok(Response::new(response, other_server, deadline, move || {
             idle.lock()
                 .extend(is_healthy.then_some((connection, clock::now())));
             drop(permit);

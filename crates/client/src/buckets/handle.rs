@@ -1,6 +1,6 @@
 //! [`BucketClient`], [`Bucket`] and the operations that transfer no object.
 
-use std::{env, sync::Arc};
+use std::sync::Arc;
 
 use http::Method;
 use infinicache_remote::NodeLinks;
@@ -11,13 +11,20 @@ use quick_xml::escape::escape;
 
 use super::{
     documents::{self, BucketList, ObjectList},
-    endpoint::Endpoint,
+    endpoint::{Addresses, Endpoint},
     gateways::Gateways,
-    object_info::{ObjectInfo, ObjectPage},
+    object_info::{ObjectInfo, ObjectPage, ReadTotals},
     options::{BucketOptions, ListOptions},
     request::Request,
 };
-use crate::error::{Error, ErrorKind};
+use crate::{
+    address::{
+        probe::{Api, Server},
+        site::Site,
+        variables::{Variables, describe},
+    },
+    error::{Error, ErrorKind},
+};
 
 /// The number of keys in one DeleteObjects request. Even if they are long and all their characters
 /// are escaped, they fit into its document.
@@ -55,8 +62,8 @@ pub struct Bucket {
 impl BucketOptions {
     /// Creates a client that connects on first use, and spreads its connections over `addresses`.
     ///
-    /// All addresses must belong to one cache. Each is the `http://` or `https://` URL of an S3 port,
-    /// or the [address of a Redis port](crate::Client::connect), which is only asked for its S3 port.
+    /// All addresses must belong to one cache. Each is the `http://` or `https://` URL of its S3 port or its mirror,
+    /// or the [address of its Redis port](crate::Client::connect). The other two are asked for the S3 port.
     ///
     /// # Errors
     ///
@@ -66,8 +73,12 @@ impl BucketOptions {
         self,
         addresses: impl IntoIterator<Item = A>,
     ) -> Result<BucketClient, Error> {
-        let endpoints = addresses.into_iter().map(|it| Endpoint::parse(it.as_ref()));
-        let gateways = Arc::new(Gateways::new(endpoints.collect::<Result<_, _>>()?, self)?);
+        let sites = addresses.into_iter().map(|it| Site::parse(it.as_ref()));
+        let sites: Vec<Site> = sites.collect::<Result<_, _>>()?;
+        let endpoints = sites.iter().map(|site| Endpoint::new(site.clone(), &self));
+        let endpoints = endpoints.collect();
+        let addresses = Arc::new(Addresses::new(sites, &self));
+        let gateways = Arc::new(Gateways::new(addresses, endpoints, self)?);
         Ok(BucketClient { gateways })
     }
 }
@@ -78,43 +89,94 @@ impl BucketClient {
     /// The addresses are `INFINICACHE_SERVERS`, separated by commas, or else `AWS_ENDPOINT_URL`, or else
     /// `127.0.0.1:6378`. The access key is `INFINICACHE_ACCESS_KEY_ID` with `INFINICACHE_SECRET_ACCESS_KEY`, or
     /// else `AWS_ACCESS_KEY_ID` with `AWS_SECRET_ACCESS_KEY`. The CA file is `INFINICACHE_CA_FILE`, or else
-    /// `AWS_CA_BUNDLE`.
+    /// `AWS_CA_BUNDLE`. `INFINICACHE_MIRROR_URL` and `HF_ENDPOINT` can name the [mirror](Self::mirror_url).
     ///
     /// # Errors
     ///
     /// See [`BucketOptions::build`]. Also fails if only half of the access key is set.
     pub fn from_env() -> Result<Self, Error> {
-        Self::from_variables(|name| env::var(name).ok())
+        Self::from_variables(&Variables::of_process())
     }
 
-    fn from_variables(variable: impl Fn(&str) -> Option<String>) -> Result<Self, Error> {
-        let get = |name: &str| Some(variable(name)?.trim().to_owned()).filter(|it| !it.is_empty());
-        let pair = |prefix| {
-            (
-                get(&format!("{prefix}_ACCESS_KEY_ID")),
-                get(&format!("{prefix}_SECRET_ACCESS_KEY")),
-            )
+    fn from_variables(variables: &Variables<'_>) -> Result<Self, Error> {
+        BucketOptions::from_variables(variables)?.build(variables.servers())
+    }
+
+    /// Returns the URL of the cache's mirror. It is the first of these:
+    ///
+    /// 1. [`BucketOptions::mirror_url`], which [`Self::from_env`] takes from `INFINICACHE_MIRROR_URL`;
+    /// 2. after `from_env`, `HF_ENDPOINT` if a mirror answers there;
+    /// 3. the port that the cache names;
+    /// 4. `http://127.0.0.1:9001` if a mirror answers there.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ErrorKind::NotFound`] if the cache has no mirror. Also fails if the cache is unreachable, is too old
+    /// to name its mirror, or is behind a forwarded port.
+    pub async fn mirror_url(&self) -> Result<String, Error> {
+        let url = self.gateways.addresses.mirror_url().await;
+        url.map(str::to_owned)
+    }
+
+    /// Checks that a cache's mirror answers at [`Self::mirror_url`], which a variable may have set to anything.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ErrorKind::InvalidInput`] if another server answers.
+    pub async fn check_mirror(&self) -> Result<(), Error> {
+        let addresses = &self.gateways.addresses;
+        let url = addresses.mirror_url().await?;
+        let site = Site::of_url(url).map_or_else(|| Site::parse(url), Ok)?;
+        if addresses.dialer.identify(&site).await?.api() == Some(Api::Mirror) {
+            return Ok(());
+        }
+        let text = format!("{} is not the mirror of an infinicache", describe(&site));
+        Err(Error::new(ErrorKind::InvalidInput, text))
+    }
+
+    /// Returns a client that reads a model's files as the keys `NAME/resolve/COMMIT/FILE` of the bucket `OWNER`. It
+    /// uses the mirror at `url`, or else [this cache's](Self::mirror_url), and sends the hub's `token`.
+    ///
+    /// # Errors
+    ///
+    /// See [`BucketOptions::build`].
+    pub fn mirror(&self, url: Option<&str>, token: Option<&str>) -> Result<Self, Error> {
+        let options = self.options().for_mirror(token);
+        if let Some(url) = url {
+            return options.mirror_url(url).build([url]);
+        }
+        let addresses = self.gateways.addresses.clone();
+        let endpoints = vec![Endpoint::MirrorOf(addresses.clone())];
+        let gateways = Arc::new(Gateways::new(addresses, endpoints, options)?);
+        Ok(Self { gateways })
+    }
+
+    /// Returns how many bytes this client and its clones have read, and where they came from.
+    pub fn read_totals(&self) -> ReadTotals {
+        *self.gateways.read_totals.lock()
+    }
+
+    /// Returns whether the cache has an S3 port, which it lacks without buckets.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the cache is unreachable, or if the address does not lead to that port.
+    pub async fn has_gateway(&self) -> Result<bool, Error> {
+        let Err(error) = self.gateways.connect(&mut self.gateways.retry()).await else {
+            return Ok(true);
         };
-        let prefix = if pair("INFINICACHE") == (None, None) {
-            "AWS"
-        } else {
-            "INFINICACHE"
-        };
-        let mut options = match pair(prefix) {
-            (Some(id), Some(secret)) => BucketOptions::default().access_key(id, secret),
-            (None, None) => BucketOptions::default(),
-            _ => {
-                let text = format!(
-                    "set both {prefix}_ACCESS_KEY_ID and {prefix}_SECRET_ACCESS_KEY, or neither"
-                );
-                return Err(Error::new(ErrorKind::InvalidInput, text));
-            }
-        };
-        options.authorities = get("INFINICACHE_CA_FILE")
-            .or_else(|| get("AWS_CA_BUNDLE"))
-            .map(Into::into);
-        let addresses = get("INFINICACHE_SERVERS").or_else(|| get("AWS_ENDPOINT_URL"));
-        options.build(addresses.as_deref().unwrap_or("127.0.0.1:6378").split(','))
+        if error.kind() != ErrorKind::InvalidInput {
+            return Err(error);
+        }
+        let Addresses { sites, dialer, .. } = &*self.gateways.addresses;
+        match dialer.identify(&sites[0]).await? {
+            Server::Cache { ports, .. } if ports.s3.is_none() => Ok(false),
+            Server::Older {
+                api: Api::Redis,
+                s3_port: None,
+            } => Ok(false),
+            _ => Err(error),
+        }
     }
 
     pub(crate) fn options(&self) -> &BucketOptions {
@@ -334,7 +396,7 @@ mod tests {
         ];
         let with_first = |count: usize| {
             let get = |name: &str| Some(all[..count].iter().find(|it| it.0 == name)?.1.into());
-            BucketClient::from_variables(get).map(|it| format!("{it:?}"))
+            BucketClient::from_variables(&Variables(&get)).map(|it| format!("{it:?}"))
         };
         assert!(with_first(1).unwrap().contains("\"service\""));
         assert!(with_first(2).is_err());

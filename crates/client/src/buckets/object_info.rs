@@ -37,6 +37,16 @@ pub struct ObjectPage {
     pub next_token: Option<String>,
 }
 
+/// The bytes that a client has read, including the gaps between nearby ranges.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ReadTotals {
+    /// The bytes that came straight from the nodes.
+    pub from_nodes: u64,
+    /// The bytes that passed through a gateway or a mirror, as short and uncached ranges do.
+    pub through_gateway: u64,
+}
+
 impl ObjectInfo {
     /// Parses the headers of a response to GetObject or HeadObject.
     pub(super) fn parse(key: &str, headers: &HeaderMap) -> Option<Self> {

@@ -3,6 +3,12 @@
 use std::{collections::BTreeMap, fmt, path::PathBuf, time::Duration};
 
 use infinicache_wire::write_back::ORDER_HEADER;
+use tracing::warn;
+
+use crate::{
+    address::variables::{HUB_ENDPOINT, MIRROR_URL, Variables},
+    error::{Error, ErrorKind},
+};
 
 /// Options for a [`BucketClient`](crate::BucketClient).
 #[derive(Clone, Debug)]
@@ -15,6 +21,13 @@ pub struct BucketOptions {
     pub(crate) failover_wait: Duration,
     pub(super) budget: usize,
     pub(super) is_direct: bool,
+    pub(super) mirror_url: Option<String>,
+    /// `HF_ENDPOINT`, which counts only if it is a mirror.
+    pub(super) hub_endpoint: Option<String>,
+    /// True if the client reads from a mirror instead of a gateway.
+    pub(super) is_for_mirror: bool,
+    pub(super) requires_cache: bool,
+    pub(super) on_other_server: fn(&str),
 }
 
 /// An S3 access key. `Debug` omits its secret.
@@ -50,11 +63,59 @@ impl Default for BucketOptions {
             failover_wait: Duration::from_secs(10),
             budget: 256 << 20,
             is_direct: true,
+            mirror_url: None,
+            hub_endpoint: None,
+            is_for_mirror: false,
+            requires_cache: false,
+            on_other_server: |message| warn!(event = "not_a_cache", "{message}"),
         }
     }
 }
 
 impl BucketOptions {
+    /// Returns the options in the environment. See [`BucketClient::from_env`](crate::BucketClient::from_env).
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ErrorKind::InvalidInput`] if only half of the access key is set.
+    pub fn from_env() -> Result<Self, Error> {
+        Self::from_variables(&Variables::of_process())
+    }
+
+    pub(super) fn from_variables(variables: &Variables<'_>) -> Result<Self, Error> {
+        let options = Self::keyless(variables);
+        // Halves from different pairs never mix.
+        for prefix in ["INFINICACHE", "AWS"] {
+            let id = variables.get(&format!("{prefix}_ACCESS_KEY_ID"));
+            let secret = variables.get(&format!("{prefix}_SECRET_ACCESS_KEY"));
+            match (id, secret) {
+                (Some(id), Some(secret)) => return Ok(options.access_key(id, secret)),
+                (None, None) => {}
+                _ => {
+                    let text = format!(
+                        "set both {prefix}_ACCESS_KEY_ID and {prefix}_SECRET_ACCESS_KEY, or neither"
+                    );
+                    return Err(Error::new(ErrorKind::InvalidInput, text));
+                }
+            }
+        }
+        Ok(options)
+    }
+
+    /// Like [`Self::from_env`], but without the access key, which a mirror does not need.
+    pub fn anonymous_from_env() -> Self {
+        Self::keyless(&Variables::of_process())
+    }
+
+    fn keyless(variables: &Variables<'_>) -> Self {
+        Self {
+            authorities: variables.ca_file().map(Into::into),
+            mirror_url: variables.get(MIRROR_URL),
+            hub_endpoint: variables.get(HUB_ENDPOINT),
+            ..Self::default()
+        }
+    }
+
     /// Signs requests with an S3 access key. Without one, they are anonymous.
     pub fn access_key(mut self, id: impl Into<String>, secret: impl Into<String>) -> Self {
         self.access_key = Some(AccessKey {
@@ -101,10 +162,32 @@ impl BucketOptions {
         self
     }
 
+    /// Sets the URL of the mirror, instead of [finding it](crate::BucketClient::mirror_url).
+    pub fn mirror_url(mut self, url: impl Into<String>) -> Self {
+        self.mirror_url = Some(url.into());
+        self
+    }
+
+    /// Makes the client check that each address belongs to an infinicache before it sends the first request there.
+    /// Requests to another server then fail with [`ErrorKind::InvalidInput`].
+    pub fn require_cache(mut self) -> Self {
+        self.requires_cache = true;
+        self
+    }
+
+    /// Sets the function that gets a message, once, if responses come from a server that is no infinicache. It must
+    /// not block. By default, the message is a `tracing` warning.
+    pub fn on_other_server(mut self, warn: fn(&str)) -> Self {
+        self.on_other_server = warn;
+        self
+    }
+
     /// Returns the options for the same cache's mirror, which must not get the access key.
-    pub(crate) fn for_mirror(&self, token: Option<&str>) -> Self {
+    pub(super) fn for_mirror(&self, token: Option<&str>) -> Self {
         Self {
             access_key: None,
+            is_for_mirror: true,
+            requires_cache: false,
             token: token.map(|token| Token(token.to_owned())),
             ..self.clone()
         }

@@ -456,6 +456,7 @@ impl Read<'_> {
             let buffers = window.buffers_until(end, range.start);
             let reading = nodes.read(located, buffers, gateways.options.deadline);
             reading.await.map_err(Error::from_engine)?;
+            gateways.read_totals.lock().from_nodes += end - window.rest.start;
             window.rest.start = end;
         }
         Ok(())
@@ -474,6 +475,7 @@ impl Read<'_> {
             .is_some_and(|it| *it == expected)
         {
             while let Some(piece) = response.next().await? {
+                self.bucket.gateways.read_totals.lock().through_gateway += piece.len() as u64;
                 window.fill(&piece);
             }
         }

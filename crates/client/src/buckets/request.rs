@@ -13,13 +13,13 @@ use infinicache_sigv4::{
 };
 
 use super::options::{AccessKey, BucketOptions, Token};
-use crate::error::{Error, ErrorKind};
+use crate::{
+    address::probe::USER_AGENT,
+    error::{Error, ErrorKind},
+};
 
 /// The region in signatures. The gateway accepts any.
 const REGION: &str = "us-east-1";
-
-/// The name by which a gateway knows that interim responses keep this client waiting.
-pub(crate) const USER_AGENT: &str = concat!("infinicache/", env!("CARGO_PKG_VERSION"));
 
 /// The body of a request.
 pub(super) type Body = StreamBody<BoxStream<'static, io::Result<Frame<Bytes>>>>;
@@ -68,6 +68,11 @@ impl Request {
 
     pub(super) fn body_length(&self) -> u64 {
         self.body.iter().map(|it| it.len() as u64).sum()
+    }
+
+    /// Returns whether a mirror could answer: its files are at `OWNER/NAME/resolve/COMMIT/FILE`.
+    pub(super) fn may_be_for_mirror(&self) -> bool {
+        matches!(self.method, Method::GET | Method::HEAD) && self.path.contains("/resolve/")
     }
 
     /// Returns the request for `host`. Without a `length`, the body is chunked.

@@ -24,6 +24,8 @@ pub(super) struct Response {
     body: Incoming,
     /// The bytes that have been received but not parsed.
     input: BytesMut,
+    /// The message that explains errors if the server is no cache.
+    other_server: Option<String>,
     timeout: Duration,
     /// Owns the connection, and returns it to its pool.
     release: Option<Box<dyn FnOnce() + Send + Sync>>,
@@ -32,6 +34,7 @@ pub(super) struct Response {
 impl Response {
     pub(super) fn new(
         response: http::Response<Incoming>,
+        other_server: Option<String>,
         timeout: Duration,
         release: impl FnOnce() + Send + Sync + 'static,
     ) -> Self {
@@ -41,6 +44,7 @@ impl Response {
             headers: head.headers,
             body,
             input: BytesMut::new(),
+            other_server,
             timeout,
             release: Some(Box::new(release)),
         }
@@ -52,7 +56,11 @@ impl Response {
             return Ok(self);
         }
         let document = self.rest().await.unwrap_or_default();
-        Err(documents::error(self.status.as_u16(), &document))
+        let error = documents::error(self.status.as_u16(), &document);
+        Err(match self.other_server {
+            Some(message) => error.context(format_args!("{message}; it replied")),
+            None => error,
+        })
     }
 
     /// Returns the next bytes, or `None` at the end.

@@ -6,6 +6,8 @@ use std::{
     time::UNIX_EPOCH,
 };
 
+use infinicache_wire::ports::Ports;
+
 use super::{
     hub::next_query,
     manifest::FileEntry,
@@ -13,8 +15,9 @@ use super::{
     patterns::{Pattern, Patterns},
     saves::{CommitFile, INDEX, Listed, Listing, MANIFEST},
 };
+use crate::address::site::Site;
 
-/// Treats each line of `text` as a source's name, a pattern, a key, and the contents of a commit file.
+/// Treats each line of `text` as a source's name, an address, a list of ports, a pattern, a key, and the contents of a commit file.
 ///
 /// # Panics
 ///
@@ -25,6 +28,7 @@ pub fn check(text: &str) {
     for line in text.lines() {
         check_name(line);
         check_pattern(line);
+        check_address(line);
         assert!(next_query(line).is_none_or(|query| line.contains(query)));
         let mut name = line;
         for file in [INDEX, MANIFEST] {
@@ -76,6 +80,14 @@ fn check_name(text: &str) {
         };
         assert_eq!(pinned.url_at("abc"), repository.url_at("abc"));
     }
+}
+
+fn check_address(text: &str) {
+    assert!(
+        Site::parse(text).is_err() || Site::of_url(text).is_none_or(|site| site.path.is_empty())
+    );
+    let ports = Ports::parse(text);
+    assert_eq!(Ports::parse(&ports.to_string()), ports);
 }
 
 fn check_pattern(text: &str) {

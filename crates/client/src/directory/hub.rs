@@ -66,7 +66,7 @@ impl Hub {
     }
 
     async fn get(&self, target: &str) -> Result<Fetched, Error> {
-        let url = self.web.url_of(target)?;
+        let url = self.web.url_of(target).await?;
         self.web.request(Method::GET, &url, None).await
     }
 
@@ -117,13 +117,13 @@ impl Hub {
 
     /// Fails unless the caller may download `path`.
     pub(super) async fn check_access(&self, path: &str) -> Result<(), Error> {
-        let url = self.url_of_file(path)?;
+        let url = self.url_of_file(path).await?;
         self.web.request(Method::HEAD, &url, None).await.map(drop)
     }
 
-    fn url_of_file(&self, path: &str) -> Result<Uri, Error> {
+    async fn url_of_file(&self, path: &str) -> Result<Uri, Error> {
         let target = utf8_percent_encode(path, IN_PATH).to_string();
-        self.web.url_of(&target)
+        self.web.url_of(&target).await
     }
 
     /// Returns a range of a file, which must not be empty.
@@ -140,7 +140,7 @@ impl Hub {
             // The others wait while one request gets the link.
             let mut known = link.lock().await;
             let Some(url) = known.clone().filter(|url| Some(url) != expired.as_ref()) else {
-                let url = self.url_of_file(path)?;
+                let url = self.url_of_file(path).await?;
                 let response = self.web.request(Method::GET, &url, Some(&header)).await?;
                 *known = Some(response.url.clone());
                 break response;

@@ -15,7 +15,7 @@ type Observer = Arc<dyn Fn(Event<'_>) + Send + Sync>;
 #[must_use]
 pub struct DirectoryOptions {
     pub(super) patterns: Patterns,
-    pub(super) mirror_url: String,
+    pub(super) mirror_url: Option<String>,
     pub(super) hub_token: Option<String>,
     pub(super) hub_fallback: Option<String>,
     pub(super) bucket_fallback: Option<Arc<dyn Origin>>,
@@ -71,7 +71,7 @@ impl Default for DirectoryOptions {
     fn default() -> Self {
         Self {
             patterns: Patterns::default(),
-            mirror_url: "http://127.0.0.1:9001".into(),
+            mirror_url: None,
             hub_token: None,
             hub_fallback: None,
             bucket_fallback: None,
@@ -96,9 +96,10 @@ impl DirectoryOptions {
         self
     }
 
-    /// Sets the URL of the cache's mirror port, for `hf://` sources. Defaults to `http://127.0.0.1:9001`.
+    /// Sets the URL of the cache's mirror port, for `hf://` sources. Defaults to
+    /// [that of the client](crate::BucketClient::mirror_url).
     pub fn mirror_url(mut self, url: impl Into<String>) -> Self {
-        self.mirror_url = url.into();
+        self.mirror_url = Some(url.into());
         self
     }
 

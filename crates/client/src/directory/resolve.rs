@@ -187,7 +187,7 @@ impl Source {
                 self.report(Event::Unlisted(&error));
                 files
             }
-            files => files?,
+            files => files.map_err(|error| suggest_hub(prefix, error))?,
         };
         Ok(Listing {
             files: files_of(prefix, files),
@@ -249,6 +249,22 @@ impl Source {
         });
         Ok(try_all(lookups).await?.into_iter().flatten().collect())
     }
+}
+
+/// Adds a hint to the error of listing `prefix`, if that may be a hub's model without its scheme.
+fn suggest_hub(prefix: &str, error: Error) -> Error {
+    let name = prefix.trim_end_matches('/');
+    let is_likely = match error.kind() {
+        ErrorKind::NotFound => true,
+        // A key without the grant is not told that the bucket is missing, and a mere mirror has no S3 port.
+        ErrorKind::Unauthorized | ErrorKind::InvalidInput => name.matches('/').count() <= 1,
+        _ => false,
+    };
+    if !is_likely {
+        return error;
+    }
+    let text = format!("{error}; for a model of a hub, write hf://{name}");
+    Error::new(error.kind(), text)
 }
 
 /// Ranks files by how well they prove access to a repository.

@@ -69,16 +69,16 @@ impl Source {
             Name::Repository(repository) => {
                 let token = options.hub_token.as_deref();
                 let hub = |url, role| {
-                    Web::new(url, role, token, client.options()).map(|web| Box::new(Hub::new(web)))
+                    Web::new(url, role, token, client).map(|web| Box::new(Hub::new(web)))
                 };
+                let mirror_url = options.mirror_url.as_deref();
                 let fallback = options.hub_fallback.as_deref();
                 let place = Place::Hub {
                     repository,
-                    mirror: hub(&options.mirror_url, Role::Mirror)?,
-                    fallback: fallback.map(|url| hub(url, Role::Hub)).transpose()?,
+                    mirror: hub(mirror_url, Role::Mirror)?,
+                    fallback: fallback.map(|url| hub(Some(url), Role::Hub)).transpose()?,
                 };
-                let mirror = client.options().for_mirror(token);
-                (mirror.build([&options.mirror_url])?, place)
+                (client.mirror(mirror_url, token)?, place)
             }
             other => {
                 let invalid = || {

@@ -15,12 +15,14 @@ use infinicache_socket::{Keepalive, Stream, maybe_tls::plain, tls::TlsClient};
 use parking_lot::Mutex;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
+    sync::OnceCell,
     time,
 };
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
-    buckets::{options::BucketOptions, request::USER_AGENT, retry::Retry},
+    address::probe::{Api, Server, USER_AGENT},
+    buckets::{handle::BucketClient, retry::Retry},
     error::{Error, ErrorKind},
 };
 
@@ -49,9 +51,9 @@ pub(super) enum Role {
 
 /// A client of one server, and of those to which that redirects.
 pub(super) struct Web {
-    /// Without a trailing slash.
-    url: String,
-    site: String,
+    /// Empty until `cache` has found its mirror, unless a URL was given.
+    base: OnceCell<Base>,
+    cache: BucketClient,
     role: Role,
     authorization: Option<HeaderValue>,
     authorities: Option<PathBuf>,
@@ -61,6 +63,26 @@ pub(super) struct Web {
     tls: OnceLock<Result<TlsClient, String>>,
     /// At most one for each site and concurrent request.
     idle: Mutex<Vec<Connection>>,
+}
+
+struct Base {
+    /// Without a trailing slash.
+    url: String,
+    site: String,
+}
+
+impl Base {
+    fn parse(url: &str) -> Result<Self, Error> {
+        let parsed = parse_url(url).ok_or_else(|| {
+            let text =
+                format!("{url:?}: expected the http:// or https:// URL of a mirror or a hub");
+            Error::new(ErrorKind::InvalidInput, text)
+        })?;
+        Ok(Self {
+            url: url.trim_end_matches('/').to_owned(),
+            site: site_of(&parsed),
+        })
+    }
 }
 
 struct Connection {
@@ -79,18 +101,16 @@ pub(super) struct Fetched {
 }
 
 impl Web {
+    /// Creates a client of the server at `url`, or else of the mirror of `cache`.
     pub(super) fn new(
-        url: &str,
+        url: Option<&str>,
         role: Role,
         token: Option<&str>,
-        options: &BucketOptions,
+        cache: &BucketClient,
     ) -> Result<Self, Error> {
         let invalid = |text: String| Error::new(ErrorKind::InvalidInput, text);
-        let parsed = parse_url(url).ok_or_else(|| {
-            invalid(format!(
-                "{url:?}: expected the http:// or https:// URL of a mirror or a hub"
-            ))
-        })?;
+        let base = url.map(Base::parse).transpose()?;
+        let options = cache.options();
         if token.is_some_and(|token| !token.bytes().all(|byte| byte.is_ascii_graphic())) {
             return Err(invalid("the hub's token has invalid characters".into()));
         }
@@ -99,8 +119,8 @@ impl Web {
             Role::Hub => (None, Matcher::from_env()),
         };
         Ok(Self {
-            url: url.trim_end_matches('/').to_owned(),
-            site: site_of(&parsed),
+            base: OnceCell::new_with(base),
+            cache: cache.clone(),
             role,
             authorization: token.and_then(|token| format!("Bearer {token}").try_into().ok()),
             authorities,
@@ -113,9 +133,24 @@ impl Web {
     }
 
     /// Returns the URL of `target`, which is a percent-encoded path and query without the first slash.
-    pub(super) fn url_of(&self, target: &str) -> Result<Uri, Error> {
-        parse_url(&format!("{}/{target}", self.url))
+    pub(super) async fn url_of(&self, target: &str) -> Result<Uri, Error> {
+        let base = self.base.get_or_try_init(|| self.find_mirror()).await?;
+        parse_url(&format!("{}/{target}", base.url))
             .ok_or_else(|| Error::new(ErrorKind::InvalidInput, "a name is too long for a URL"))
+    }
+
+    async fn find_mirror(&self) -> Result<Base, Error> {
+        let mut retry = Retry::new(self.failover_wait);
+        loop {
+            match self.cache.mirror_url().await {
+                Ok(url) => return Base::parse(&url),
+                // Whatever the reason, a source turns to its fallback while it has no mirror.
+                Err(error) => retry.after(error).await.map_err(|error| {
+                    let error = error.context(format_args!("cannot find the mirror"));
+                    error.with_kind(ErrorKind::Unreachable)
+                })?,
+            }
+        }
     }
 
     /// Returns a successful response.
@@ -197,7 +232,7 @@ impl Web {
             request = request.header(header::RANGE, range);
         }
         if let Some(authorization) = &self.authorization
-            && site == self.site
+            && self.base.get().is_some_and(|base| base.site == site)
         {
             request = request.header(header::AUTHORIZATION, authorization);
         }
@@ -300,6 +335,14 @@ impl Fetched {
     }
 
     fn to_error(&self) -> Error {
+        let server = Server::of_response(0, self.status, &self.headers);
+        if matches!(server, Server::Cache { api: Api::S3, .. }) {
+            let text = format!(
+                "{} is a cache's S3 port, not its mirror: correct or unset INFINICACHE_MIRROR_URL and HF_ENDPOINT",
+                site_of(&self.url)
+            );
+            return Error::new(ErrorKind::InvalidInput, text);
+        }
         let status = self.status.as_u16();
         let kind = match status {
             401 | 403 => return refused(),

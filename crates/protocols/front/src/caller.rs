@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use infinicache_host::watch;
+use infinicache_wire::ports::Ports;
 
 /// A connected client, which may be another front.
 #[derive(Clone, Debug)]
@@ -11,8 +12,8 @@ pub(crate) struct Caller {
     pub(crate) peer: String,
     /// The local address that the client connected to.
     pub(crate) local: SocketAddr,
-    /// The S3 port of the process that it has connected to.
-    pub(crate) s3_port: Option<u16>,
+    /// The ports of the process that it has connected to.
+    pub(crate) ports: Ports,
     /// The leader's TLS port, if known. `None` for a plaintext client.
     pub(crate) leader_tls_port: Option<watch::Receiver<Option<u16>>>,
     /// The user named by the client certificate.
@@ -47,7 +48,7 @@ mod tests {
         let caller = |tls: Option<Option<u16>>| Caller {
             peer: "10.0.0.9:1".into(),
             local: ([10, 0, 0, 7], 6390).into(),
-            s3_port: None,
+            ports: Ports::default(),
             leader_tls_port: tls.map(|port| watch::channel(port).1),
             user: None,
         };

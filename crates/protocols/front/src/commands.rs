@@ -273,7 +273,8 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
             return Ok(());
         }
         if is_any_of(&[s3_direct::PORT_COMMAND]) {
-            self.refuse(&s3_direct::port_reply(self.caller.s3_port));
+            let argument = command.args.get(1).map(|it| &it[..]);
+            self.refuse(&self.caller.ports.reply(argument));
             return Ok(());
         }
         // If one were queued in a transaction and replayed, the next leader would trust it as

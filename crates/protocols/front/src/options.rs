@@ -8,6 +8,7 @@ use std::{
 use infinicache_connection::{Shedder, Timeouts};
 use infinicache_host::watch;
 use infinicache_pages::{Origins, Pages};
+use infinicache_wire::ports::Ports;
 
 use crate::{counters::Counters, subscribers::Subscribers};
 
@@ -32,8 +33,8 @@ pub struct FrontOptions {
     /// The TLS port of the leader, to which TLS clients are redirected. If it is unknown, they are
     /// redirected to the port on which they connected.
     pub leader_tls_port: watch::Receiver<Option<u16>>,
-    /// The S3 port of this process, which clients may ask for.
-    pub s3_port: Option<u16>,
+    /// The ports of this process, which clients may ask for.
+    pub ports: Ports,
     /// The origins from which this front fetches pages itself. The leader relays those of others.
     pub origins: Option<Arc<dyn Origins>>,
     /// The front's page fetches, which it creates on first use.
@@ -60,7 +61,7 @@ impl Default for FrontOptions {
             has_secret: false,
             accepts: watch::channel(true).1,
             leader_tls_port: watch::channel(None).1,
-            s3_port: None,
+            ports: Ports::default(),
             origins: None,
             pages: Arc::default(),
             subscribers: Arc::default(),

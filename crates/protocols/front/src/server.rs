@@ -129,7 +129,7 @@ impl Front {
         let client = Caller {
             peer,
             local,
-            s3_port: self.options.s3_port,
+            ports: self.options.ports,
             leader_tls_port: tls.map(|_| self.options.leader_tls_port.clone()),
             user,
         };

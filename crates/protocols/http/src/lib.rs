@@ -8,6 +8,7 @@
 //! This crate knows no API on top of HTTP. In reading order:
 //!
 //! - `server`: accepts connections and enforces their limits; `transport`: one connection's socket;
+//! - `announcement`: names the ports of the process to the client library;
 //! - `heartbeat`: keeps a client waiting for a response;
 //! - `body`: the bodies of requests and responses;
 //! - `range` and `conditions`: the `Range` and `If-*` headers;
@@ -18,6 +19,7 @@
 //! - `metrics`: counts connections, requests and bytes.
 #![forbid(unsafe_code)]
 
+mod announcement;
 mod body;
 mod conditions;
 mod direct_upload;
@@ -34,6 +36,7 @@ mod transport;
 pub use infinicache_remote::ReadFailure;
 
 pub use crate::{
+    announcement::Announcement,
     body::{Body, ByteStream},
     conditions::{Conditions, Precondition, etag_matches, http_date},
     direct_upload::DirectUpload,

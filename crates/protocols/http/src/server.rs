@@ -23,6 +23,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::{debug, warn};
 
 use crate::{
+    announcement::Announcement,
     body::{self, Body, ByteStream},
     heartbeat::Heartbeat,
     metrics::HttpMetrics,
@@ -79,6 +80,8 @@ pub struct ServerOptions {
     pub drain_timeout: Duration,
     /// True to refuse plain HTTP. Otherwise a listener with a certificate serves both.
     pub is_tls_only: bool,
+    /// What the server tells the client library about the ports.
+    pub announcement: Announcement,
 }
 
 impl Default for ServerOptions {
@@ -88,6 +91,7 @@ impl Default for ServerOptions {
             stall_timeout: Duration::from_secs(30),
             drain_timeout: Duration::from_secs(20),
             is_tls_only: false,
+            announcement: Announcement::default(),
         }
     }
 }
@@ -138,6 +142,7 @@ impl Server {
         abandon: &CancellationToken,
     ) {
         let rejecting = Arc::new(Semaphore::new(MAX_REJECTING));
+        let port = listener.listener.local_addr().ok().map(|it| it.port());
         loop {
             let (stream, peer) = listener.accept().await;
             let (server, abandon) = (self.clone(), abandon.child_token());
@@ -154,7 +159,7 @@ impl Server {
             };
             task::spawn(connections.track_future(async move {
                 server.metrics.connections.inc();
-                let serving = server.connection(stream, tls.as_deref());
+                let serving = server.connection(stream, tls.as_deref(), port);
                 let result = abandon.run_until_cancelled(serving).await;
                 debug!(%peer, ?result, "HTTP connection closed");
                 server.metrics.connections.dec();
@@ -167,6 +172,7 @@ impl Server {
         self: &Arc<Self>,
         stream: Stream,
         tls: Option<&TlsServer>,
+        port: Option<u16>,
     ) -> io::Result<()> {
         let stop = self.stop.child_token();
         let opening = Transport::new(stream, tls, self.options.stall_timeout);
@@ -183,7 +189,7 @@ impl Server {
             let was_used = AtomicBool::new(true);
             let service = service_fn(|request| {
                 was_used.store(true, Relaxed);
-                self.clone().respond(request, is_tls, &is_interim_due)
+                self.clone().respond(request, is_tls, port, &is_interim_due)
             });
             let unwanted = stop.run_until_cancelled(self.until_slot_is_needed(&was_used));
             let mut builder = http1::Builder::new();
@@ -222,6 +228,7 @@ impl Server {
         self: Arc<Self>,
         request: http::Request<Incoming>,
         is_tls: bool,
+        port: Option<u16>,
         is_interim_due: &AtomicBool,
     ) -> Result<Response, Infallible> {
         use http::uri::Scheme;
@@ -238,7 +245,16 @@ impl Server {
         let scheme = if is_tls { Scheme::HTTPS } else { Scheme::HTTP };
         request.extensions_mut().insert(scheme);
         let heartbeat = Heartbeat::attach(&mut request);
-        let handling = self.handler.clone().handle(request);
+        let announcement = self.options.announcement;
+        let is_announced = Announcement::is_wanted(&request);
+        let handling = match announcement.intercept(&request) {
+            Some(status) => {
+                let mut response = Response::default();
+                *response.status_mut() = status;
+                Box::pin(std::future::ready(response))
+            }
+            None => self.handler.clone().handle(request),
+        };
         let mut response = match heartbeat {
             Some(heartbeat) => heartbeat.during(handling, is_interim_due).await,
             None => handling.await,
@@ -248,6 +264,11 @@ impl Server {
         if was_invited.is_some_and(|it| !it.load(Relaxed)) {
             let close = HeaderValue::from_static("close");
             response.headers_mut().insert(CONNECTION, close);
+        }
+        if is_announced {
+            for (name, value) in announcement.headers(port) {
+                response.headers_mut().insert(name, value);
+            }
         }
         self.metrics.record(&method, response.status());
         response.body_mut().count_as(active);

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use infinicache_connection::{Shedder, Timeouts};
-use infinicache_wire::Secret;
+use infinicache_wire::{Secret, ports::Ports};
 
 use crate::{
     acl::{accounts::Accounts, acl_file::AclFile},
@@ -15,8 +15,8 @@ use crate::{
 pub struct ServerConfig {
     /// Maximum number of open connections.
     pub max_connections: usize,
-    /// The S3 port of this process, which clients may ask for.
-    pub s3_port: Option<u16>,
+    /// The ports of this process, which clients may ask for.
+    pub ports: Ports,
     /// How long a client may stall or be idle.
     pub timeouts: Timeouts,
     /// How long open connections may take to finish once shutdown begins.
@@ -42,7 +42,7 @@ impl Default for ServerConfig {
     fn default() -> Self {
         Self {
             max_connections: 10_000,
-            s3_port: None,
+            ports: Ports::default(),
             timeouts: Timeouts {
                 stall: Duration::from_secs(30),
                 idle: None,

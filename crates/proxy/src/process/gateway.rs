@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use infinicache_cache::{Cache, Policies};
 use infinicache_engine::{Budget, HotCache, Pool};
 use infinicache_host::{task, watch};
-use infinicache_http::{ServerOptions, Store};
+use infinicache_http::{Announcement, ServerOptions, Store};
 use infinicache_pages::LeaderPages;
 use infinicache_remote::{LeaderClient, PeerEncryption, ProxyOptions};
 use infinicache_socket::local::LocalPort;
@@ -146,6 +146,12 @@ impl<'a> ProxyGateway<'a> {
                 stall_timeout: config.stall_timeout,
                 drain_timeout: self.drain_timeout,
                 is_tls_only: config.tls.is_tls_only(),
+                announcement: Announcement {
+                    ports: config
+                        .gateway
+                        .ports(self.own_address.port(), config.tls.tls_port),
+                    is_mirror: false,
+                },
             },
         };
         Gateway::new(&config.gateway, ports, context)

@@ -206,7 +206,9 @@ pub(super) fn server(config: &Config, max_connections: usize, has_peers: bool) -
     let defaults = ServerConfig::default();
     ServerConfig {
         max_connections,
-        s3_port: config.gateway.s3_port(),
+        ports: config
+            .gateway
+            .ports(config.listen.port(), config.tls.tls_port),
         timeouts: timeouts(config),
         has_peers,
         plain_access: match (config.tls.encrypt_links.is_required(), config.tls.tls_port) {

@@ -242,7 +242,9 @@ fn front_options(replica: &Replica) -> FrontOptions {
         failover_wait: replica.options.failover_wait,
         accepts: replica.accepts.subscribe(),
         leader_tls_port: replica.leader_tls_port.subscribe(),
-        s3_port: config.gateway.s3_port(),
+        ports: config
+            .gateway
+            .ports(config.listen.port(), config.tls.tls_port),
         counters: replica.sessions.clone(),
         shedder: replica.shedder.clone(),
         ..FrontOptions::default()

@@ -19,15 +19,6 @@ use crate::{
 /// The flags for models, data sets and images.
 #[derive(Args)]
 pub(super) struct Mirrored {
-    /// URL of the mirror port, for hf:// and oci://. Credentials come from HF_TOKEN, and from INFINICACHE_REGISTRY_AUTH as USER:PASSWORD
-    #[arg(
-        long,
-        env = "INFINICACHE_MIRROR_URL",
-        default_value = "http://127.0.0.1:9001",
-        value_name = "URL"
-    )]
-    mirror_url: String,
-
     /// Platform to fetch of an image that has several: OS/ARCHITECTURE[/VARIANT], or all
     #[arg(long, default_value = "linux/amd64", value_name = "PLATFORM")]
     pub(super) platform: String,
@@ -37,6 +28,7 @@ impl Mirrored {
     /// Fetches `artifacts`, and returns the number of their files.
     pub(super) async fn warm(
         &self,
+        mirror_url: &str,
         artifacts: &[Artifact],
         concurrency: Concurrency,
         is_quiet: bool,
@@ -46,15 +38,10 @@ impl Mirrored {
             registry: login("INFINICACHE_REGISTRY_AUTH", "USER:PASSWORD", basic)?,
         };
         let invalid = |error| ExitReason::Invalid(format!("--mirror-url: {error}"));
-        let warmer = Warmer::new(&self.mirror_url, logins).map_err(invalid)?;
+        let warmer = Warmer::new(mirror_url, logins).map_err(invalid)?;
         let mut items = Vec::new();
         for artifact in artifacts {
-            let what = || {
-                format!(
-                    "cannot warm {artifact} through {}",
-                    unquote(&self.mirror_url)
-                )
-            };
+            let what = || format!("cannot warm {artifact} through {}", unquote(mirror_url));
             let listed = warmer.list(artifact, &self.platform).await;
             items.extend(listed.map_err(with_status).with_context(what)?);
         }

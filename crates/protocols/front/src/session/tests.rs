@@ -153,7 +153,7 @@ impl Client {
             let client = Caller {
                 peer: "10.0.0.1:7".into(),
                 local: ([127, 0, 0, 1], 6379).into(),
-                s3_port: None,
+                ports: Default::default(),
                 leader_tls_port: None,
                 user,
             };

@@ -195,7 +195,8 @@ async fn reject_unknown<R: Input, W: Output>(
         return Ok(Flow::HangUp);
     }
     if name.eq_ignore_ascii_case(s3_direct::PORT_COMMAND.as_bytes()) {
-        let reply = ErrorReply::quoting(s3_direct::port_reply(session.state.s3_port));
+        let reply = session.state.ports.reply(args.first().map(|it| &it[..]));
+        let reply = ErrorReply::quoting(reply);
         return reject(session, &command, reply).await;
     }
     let mut quoted = Vec::new();

@@ -4,7 +4,7 @@ use std::sync::{Arc, atomic::AtomicU64};
 
 use infinicache_cache::{Cache, Keyspace};
 use infinicache_host::random;
-use infinicache_wire::Secret;
+use infinicache_wire::{Secret, ports::Ports};
 
 use super::{reply::hexadecimal, unread::Unread};
 use crate::{
@@ -39,7 +39,7 @@ pub(crate) struct ServerContext {
     /// A random ID for this server instance: 40 hexadecimal digits.
     pub(crate) run_id: String,
     pub(crate) promises: Arc<Promises>,
-    pub(crate) s3_port: Option<u16>,
+    pub(crate) ports: Ports,
     pub(crate) meter: Meter,
     pub(crate) slow_log: Arc<SlowLog>,
     pub(crate) latency: LatencyMonitor,
@@ -82,7 +82,7 @@ impl ServerContext {
             last_client: AtomicU64::new(0),
             run_id: run_id(),
             promises: Arc::new(Promises::new()),
-            s3_port: settings.config.s3_port,
+            ports: settings.config.ports,
             meter: Meter::default(),
             slow_log: settings.slow_log,
             latency: LatencyMonitor::default(),
