@@ -5,7 +5,6 @@ mod bench;
 mod cache;
 mod completions;
 mod del;
-#[cfg(feature = "kubernetes")]
 mod doctor;
 mod flush;
 mod front;
@@ -34,7 +33,7 @@ use infinicache_daemon::{telemetry, traces::TraceOptions};
 use infinicache_proxy::flag_groups;
 
 #[cfg(not(feature = "kubernetes"))]
-use self::{no_kubernetes as cache, no_kubernetes as doctor};
+use self::no_kubernetes as cache;
 use crate::help;
 
 /// The default log filter. Warnings from nodes and the Kubernetes client are hidden, because the
@@ -139,9 +138,11 @@ pub enum Command {
     #[cfg_attr(not(feature = "kubernetes"), command(hide = true))]
     Cache(cache::Cache),
 
-    /// Diagnose a cache on a Kubernetes cluster
-    #[cfg_attr(not(feature = "kubernetes"), command(hide = true))]
-    Doctor(doctor::Doctor),
+    /// Check that a cache works, and measure how fast it serves a model
+    ///
+    /// It checks the nodes, the buckets' origins and the mirror. With NAME, it also
+    /// reads up to 1 GiB of that, and says what limits the speed.
+    Doctor(Box<doctor::Doctor>),
 
     /// Run a sidecar that serves local Redis clients from a remote cache
     ///

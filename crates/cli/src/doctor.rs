@@ -1,26 +1,45 @@
-//! The checks of `infinicache doctor`.
+//! The checks of `infinicache doctor`. Each gives a [`Finding`], and each finding that is not good comes with advice.
+//! The doctor never prints a secret.
 //!
-//! [`examine`] collects [`Facts`] from the Kubernetes API. Each object may exist, be missing, or be
-//! hidden from the caller. The checks are pure functions from facts to [`Finding`]s, and each
-//! finding that is not good comes with advice. [`merge_findings`] combines identical findings about
-//! several subjects. The doctor changes nothing and never prints a secret.
+//! [`as_client`] uses a cache as its clients do:
 //!
-//! Caches that the operator manages are checked by `caches`, which relies on the status that the
-//! operator reports.
+//! - `client`: checks the ports, the nodes and the origins;
+//! - `reading`: finds a name's files, and reads them several times; `sample`: one timed pass;
+//! - `usage`: measures the CPUs and the network; `limit`: concludes what limits the speed.
+//!
+//! With the feature `kubernetes`, `examine` collects `Facts` from the Kubernetes API. Each object may exist, be
+//! missing, or be hidden from the caller. The checks are pure functions from facts to findings. `merge_findings`
+//! combines identical findings about several subjects. Caches that the operator manages are checked by `caches`, which
+//! relies on the status that the operator reports.
 
+#[cfg(feature = "kubernetes")]
 mod caches;
+#[cfg(feature = "kubernetes")]
 mod checks;
+mod client;
+#[cfg(feature = "kubernetes")]
 mod examine;
+#[cfg(feature = "kubernetes")]
 mod facts;
 mod finding;
+mod limit;
+mod reading;
+mod sample;
+#[cfg(feature = "kubernetes")]
 mod summary;
-#[cfg(test)]
+#[cfg(all(test, feature = "kubernetes"))]
 mod tests;
+mod usage;
+#[cfg(feature = "kubernetes")]
 mod wake;
 
-pub use caches::{CacheFacts, check_caches, examine_caches};
-pub use checks::check;
-pub use examine::{ExamineOptions, examine};
-pub use facts::{Facts, FetchError, Fetched, WakeOutcome};
+pub use client::as_client;
 pub use finding::{Finding, Level};
-pub use summary::merge_findings;
+#[cfg(feature = "kubernetes")]
+pub use {
+    caches::{CacheFacts, check_caches, examine_caches},
+    checks::check,
+    examine::{ExamineOptions, examine},
+    facts::{Facts, FetchError, Fetched, WakeOutcome},
+    summary::merge_findings,
+};

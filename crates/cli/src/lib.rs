@@ -21,7 +21,7 @@
 //! - [`name`]: what an argument names;
 //! - [`transfer`] and [`directory`]: uploads and downloads of one file, and of a whole tree;
 //! - [`pipe`] and [`destination`]: the input and output files of a transfer;
-//! - `doctor`: diagnoses a cache on a cluster (feature `kubernetes`);
+//! - [`doctor`]: diagnoses a cache, as its client or on a cluster;
 //! - `kubeconfig`: connects to the Kubernetes API (feature `kubernetes`);
 //! - [`help`], [`progress`], [`table`] and [`human`]: terminal output;
 //! - [`exit`]: error reporting and exit statuses.
@@ -33,7 +33,6 @@ pub mod command;
 pub mod connect;
 pub mod destination;
 pub mod directory;
-#[cfg(feature = "kubernetes")]
 pub mod doctor;
 pub mod exit;
 pub mod help;

@@ -1,86 +1,70 @@
-//! `infinicache doctor`: diagnoses a cache on a Kubernetes cluster.
+//! `infinicache doctor`: checks a cache as its client, or its installation on Kubernetes.
 
-use std::fmt::Write;
+mod cluster;
 
-use anyhow::{Context, Result, bail};
-use clap::Args;
-use kube::Client;
+use std::{env, fmt::Write};
 
+use anyhow::{Result, bail, ensure};
+use clap::{ArgMatches, Args, Command, FromArgMatches, parser::ValueSource};
+
+use self::cluster::Cluster;
 use crate::{
-    doctor::{
-        ExamineOptions, Finding, Level, check, check_caches, examine, examine_caches,
-        merge_findings,
-    },
-    exit, kubeconfig,
+    connect::{self, Servers},
+    doctor::{self, Finding, Level},
+    exit::{self, ExitReason},
+    key::Key,
+    name,
 };
 
 const EXAMPLES: &str = "  \
   infinicache doctor
-  infinicache doctor --namespace cache --context production
-  infinicache doctor --caches
+  infinicache doctor hf://openai-community/gpt2
+  infinicache doctor models/llama --server http://cache:9000
   infinicache doctor --json | jq '.[] | select(.level == \"bad\")'
+  infinicache doctor --namespace cache --context production
 
-The checks are read-only, with one exception: inside the cluster, each node is
-sent a wake without the secret, to verify that it is reachable and rejects the
-request. The exit status is 1 if any check fails.";
+Reading NAME caches it, like any read. The exit status is 1 if any check fails.
+
+Without NAME or --server, a build with Kubernetes support checks the current
+cluster, if there is one. That is read-only, with one exception: inside the
+cluster, each node is sent a wake without the secret, to verify that it is
+reachable and rejects the request.";
 
 #[derive(Args)]
-#[command(after_help = exit::help(EXAMPLES))]
+#[command(after_help = exit::help(EXAMPLES), mut_arg("db", |db| db.hide(true)))]
 pub struct Doctor {
-    /// Namespace of the cache
-    #[arg(
-        long,
-        env = "POD_NAMESPACE",
-        default_value = "infinicache",
-        value_name = "NAME"
-    )]
-    namespace: String,
-
-    /// Label selector for the Knative Services of the nodes
-    #[arg(
-        long,
-        env = "INFINICACHE_SELECTOR",
-        default_value = "infinicache.io/pool=default",
-        value_name = "LABELS"
-    )]
-    selector: String,
-
-    /// Name of the proxy's Deployment and Secret
-    #[arg(long, default_value = "infinicache", value_name = "NAME")]
-    name: String,
-
-    /// Kubeconfig context to use; by default the current one
-    #[arg(long, value_name = "NAME")]
-    context: Option<String>,
-
-    /// Check only the operator and all Cache resources; by default, whatever is installed
-    #[arg(long, conflicts_with_all = ["selector", "name", "no_wake"])]
-    caches: bool,
-
-    /// Skip the check that wakes the nodes
-    #[arg(long)]
-    no_wake: bool,
+    /// What to read: hf://OWNER/NAME[@REVISION], or a bucket's prefix or object
+    #[arg(value_name = "NAME")]
+    target: Option<Key>,
 
     /// Print JSON
     #[arg(long)]
     json: bool,
+
+    #[command(flatten)]
+    servers: Servers,
+
+    #[command(flatten)]
+    cluster: Cluster,
+
+    #[command(flatten)]
+    typed: Typed,
+}
+
+/// Which kinds of flags are on the command line. Variables do not count, because other programs set them too.
+struct Typed {
+    server: bool,
+    cluster: bool,
 }
 
 impl Doctor {
     pub fn run(self) -> Result<()> {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?;
-        let findings = runtime.block_on(self.findings())?;
-        // JSON has one finding per node, for programs. Text merges identical findings.
-        let findings = if self.json {
+        let findings = self.findings()?;
+        if self.json {
             exit::print(&format!("{}\n", serde_json::to_string_pretty(&findings)?))?;
-            findings
         } else {
-            let findings = merge_findings(findings);
             exit::print(&text(&findings))?;
-            findings
-        };
+        }
         match count(&findings, Level::Bad) {
             0 => Ok(()),
             1 => bail!("1 check failed"),
@@ -88,30 +72,52 @@ impl Doctor {
         }
     }
 
-    async fn findings(&self) -> Result<Vec<Finding>> {
-        let (config, inside) = kubeconfig::config(self.context.as_deref()).await?;
-        let client = Client::try_from(config).context("invalid Kubernetes configuration")?;
-        if self.caches {
-            return Ok(check_caches(&examine_caches(&client).await));
+    fn findings(&self) -> Result<Vec<Finding>> {
+        if self.target.is_some() || self.typed.server {
+            let text =
+                "NAME and --server check a cache as its client: leave out the flags for Kubernetes";
+            ensure!(!self.typed.cluster, ExitReason::Invalid(text.into()));
+        // JSON has one finding per node, for programs.
+        } else if let Some(findings) = self.cluster.findings(self.typed.cluster, !self.json)? {
+            if !self.typed.cluster && env::var_os("INFINICACHE_SERVERS").is_some() {
+                exit::notice(
+                    "checked the cluster; to check INFINICACHE_SERVERS, give NAME or --server",
+                );
+            }
+            return Ok(findings);
         }
-        let place = ExamineOptions {
-            namespace: self.namespace.clone(),
-            selector: self.selector.clone(),
-            name: self.name.clone(),
-            inside,
-            wakes: !self.no_wake,
-        };
-        let facts = examine(&client, &place).await;
-        let caches = examine_caches(&client).await;
+        let name = self.target.as_ref().map(name::parse).transpose()?;
         let mut findings = Vec::new();
-        // With neither installed, these checks say what is missing.
-        if facts.proxy.is_ok() || !caches.is_installed() {
-            findings = check(&facts);
-        }
-        if caches.is_installed() {
-            findings.extend(check_caches(&caches));
-        }
+        connect::run_unconnected(async || {
+            findings = doctor::as_client(&self.servers, name.as_ref()).await?;
+            Ok(())
+        })?;
         Ok(findings)
+    }
+}
+
+impl FromArgMatches for Typed {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let is_typed = |id| matches.value_source(id) == Some(ValueSource::CommandLine);
+        Ok(Self {
+            server: is_typed("given") || is_typed("mirror_url"),
+            cluster: cluster::FLAGS.into_iter().any(is_typed),
+        })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
+    }
+}
+
+impl Args for Typed {
+    fn augment_args(command: Command) -> Command {
+        command
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        command
     }
 }
 

@@ -1,4 +1,4 @@
-//! Stubs for `cache` and `doctor` in a build without the `kubernetes` feature.
+//! The stub for `cache` in a build without the `kubernetes` feature.
 
 use anyhow::{Result, bail};
 use clap::Args;
@@ -11,7 +11,6 @@ pub struct Unavailable {
 }
 
 pub(super) use Unavailable as Cache;
-pub(super) use Unavailable as Doctor;
 
 impl Unavailable {
     pub fn run(self) -> Result<()> {

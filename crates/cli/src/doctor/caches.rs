@@ -19,10 +19,10 @@ use kube::{
 };
 
 use super::{
-    checks::{origins::ORIGIN_ADVICE, unseen::unseen},
+    checks::unseen::unseen,
     examine::with_timeout,
     facts::{Condition, Fetched, condition, text_at},
-    finding::Finding,
+    finding::{Finding, ORIGIN_ADVICE},
 };
 use crate::human;
 

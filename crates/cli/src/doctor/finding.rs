@@ -2,6 +2,9 @@
 
 use serde::Serialize;
 
+pub(super) const ORIGIN_ADVICE: &str =
+    "check that the origin exists, and the cache's URL, endpoint and credentials for it";
+
 /// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -64,6 +67,11 @@ impl Finding {
     /// Creates a warning.
     pub fn doubtful(subject: &str, found: impl Into<String>, advice: &str) -> Self {
         Self::new(Level::Doubtful, subject, found.into(), advice)
+    }
+
+    /// Creates the finding for the origin of the pattern `keys`.
+    pub(super) fn failing_origin(keys: &str, error: impl Into<String>) -> Self {
+        Self::bad(&format!("origin of {keys}"), error, ORIGIN_ADVICE)
     }
 
     /// Creates a finding for a check that failed.

@@ -68,7 +68,7 @@ async fn failing_origin_is_bad() {
     let report = json!({ "origin_failures": { "ckpt/*": "no such bucket" } });
     cluster.has(&report_of("leader"), report);
     cluster
-        .complains("bad origin of ckpt/*: the last read failed: no such bucket")
+        .complains("bad origin of ckpt/*: no such bucket")
         .await;
 }
 

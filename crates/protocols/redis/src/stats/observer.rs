@@ -157,6 +157,7 @@ impl RedisObserver {
             origins: usage.origins,
             hot_cache: usage.hot_cache,
             policies: usage.policies,
+            origin_failures: self.cache.policies().origin_failures(),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The statistics that `INFO` is rendered from.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use infinicache_cache::{Database, KeyCount, Prefix, TenantUsage};
 use infinicache_tiers::policy::KeyPolicy;
@@ -53,6 +53,8 @@ pub(crate) struct ServerStats {
     /// The size and the counters of the hot cache.
     pub(crate) hot_cache: infinicache_engine::HotCacheStats,
     pub(crate) policies: Vec<KeyPolicy>,
+    /// The error of each origin that fails, by the pattern of its keys.
+    pub(crate) origin_failures: BTreeMap<String, String>,
 }
 
 impl ServerStats {
@@ -99,6 +101,7 @@ impl ServerStats {
             self.tenants.retain(|tenant| tenant.prefix == *prefix);
             let own = self.tenants.first().map(|tenant| tenant.tally.databases);
             self.policies.clear();
+            self.origin_failures.clear();
             self.databases = own.unwrap_or_default();
         }
         self

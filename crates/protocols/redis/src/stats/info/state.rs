@@ -226,4 +226,11 @@ pub(super) fn tiers(report: &InfoReport<'_>, lines: &mut Lines) {
             format_args!("keys={fields}"),
         );
     }
+    let field = |text: &str| text.replace(',', "%2C").replace(char::is_control, " ");
+    for (number, (keys, error)) in stats.origin_failures.iter().enumerate() {
+        lines.put(
+            format_args!("origin_failure{number}"),
+            format_args!("keys={},error={}", field(keys), field(error)),
+        );
+    }
 }

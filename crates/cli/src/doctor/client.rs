@@ -1,0 +1,183 @@
+//! Checks a cache through the ports that its clients use.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use futures_util::{StreamExt, stream};
+use infinicache_client::{BucketClient, BucketOptions, ErrorKind, ListOptions, Name};
+use infinicache_remote::ProxySet;
+use infinicache_wire::control::{NodeState, NodeStatus, PoolStatus};
+
+use super::{
+    finding::{Finding, Level},
+    reading::{self, Subject},
+};
+use crate::{
+    connect::Servers,
+    exit::{self, ExitReason},
+    human,
+};
+
+/// How long a failed request is retried. A program would wait longer for an origin, but a person wants the error.
+const RETRY_WAIT: Duration = Duration::from_secs(1);
+
+/// The most buckets whose origins are asked, 16 at a time. Only clients that create buckets make more.
+const MAX_BUCKETS: usize = 256;
+
+const ADDRESS_ADVICE: &str = "start the cache with `infinicache up`, or give its address with --server or INFINICACHE_SERVERS";
+
+const KEY_ADVICE: &str =
+    "set INFINICACHE_ACCESS_KEY_ID and INFINICACHE_SECRET_ACCESS_KEY to a key of this cache";
+
+/// Checks the cache that `servers` select. With a `name`, it reads that instead of trying each bucket.
+///
+/// # Errors
+///
+/// If the name is of a kind that cannot be read, or the variables or files for the connection are invalid.
+pub async fn as_client(servers: &Servers, name: Option<&Name>) -> Result<Vec<Finding>> {
+    let subject = name.map(|name| {
+        let text = format!("{name}: expected hf://OWNER/NAME or BUCKET[/PREFIX]");
+        Subject::of(name).ok_or(ExitReason::Invalid(text))
+    });
+    let subject = subject.transpose()?;
+    let options = match subject {
+        Some(Subject::Repository(_)) => BucketOptions::anonymous_from_env(),
+        _ => BucketOptions::from_env()?,
+    };
+    let client = servers.buckets_with(options.failover_wait(RETRY_WAIT))?;
+
+    let (mut findings, mut origins) = match servers.proxies().await {
+        Ok(proxies) => (pools(&proxies).await, failing_origins(&proxies).await),
+        Err(error) => {
+            let finding = without_redis(servers, &client, &error).await;
+            if finding.level == Level::Bad {
+                return Ok(vec![finding]);
+            }
+            (vec![finding], Vec::new())
+        }
+    };
+    if let Some(subject) = subject {
+        // The read decides whether this name works.
+        for origin in &mut origins {
+            origin.level = Level::Doubtful;
+        }
+        findings.extend(origins);
+        findings.extend(reading::check(&client, &subject).await);
+        return Ok(findings);
+    }
+    let mut others = buckets(&client).await;
+    others.retain(|other| origins.iter().all(|origin| origin.subject != other.subject));
+    findings.extend(origins.into_iter().chain(others));
+    findings.push(match client.mirror_url().await {
+        Ok(url) => mirror(&client, &url).await,
+        Err(error) if error.kind() == ErrorKind::NotFound => Finding::good("mirror", "none"),
+        Err(error) => Finding::unknown("mirror", reading::describe(error), "hf:// names need it"),
+    });
+    let advice = "name a model or a prefix: `infinicache doctor hf://OWNER/NAME` or `infinicache doctor BUCKET/PREFIX`";
+    findings.push(Finding::unknown("speed", "not measured", advice));
+    Ok(findings)
+}
+
+/// Explains the `error` of the Redis port, which a client of buckets and models does not need.
+async fn without_redis(servers: &Servers, client: &BucketClient, error: &anyhow::Error) -> Finding {
+    let found = format!("{error:#}");
+    if client.has_gateway().await.is_ok() {
+        let advice = "only the Redis port shows the nodes: give its address, and --password-file if it has a password";
+        return Finding::unknown("nodes", found, advice);
+    }
+    let advice = match exit::status(error) {
+        exit::REFUSED if servers.has_login() => "check the address and the password",
+        _ => ADDRESS_ADVICE,
+    };
+    Finding::bad("cache", found, advice)
+}
+
+async fn pools(proxies: &ProxySet) -> Vec<Finding> {
+    let finding = |(address, status): (String, Result<PoolStatus, _>)| {
+        let subject = format!("cache {address}");
+        match status {
+            Ok(status) => nodes(&subject, &status),
+            Err(error) => Finding::bad(&subject, format!("{error}"), ADDRESS_ADVICE),
+        }
+    };
+    proxies.pools().await.into_iter().map(finding).collect()
+}
+
+fn nodes(subject: &str, pool: &PoolStatus) -> Finding {
+    let count = |is_counted: fn(&NodeStatus) -> bool| {
+        pool.nodes.iter().filter(|node| is_counted(node)).count()
+    };
+    let found = format!(
+        "{}, {} awake, with {} in use",
+        human::count(pool.nodes.len(), "node"),
+        count(|node| node.state == NodeState::Active),
+        human::bytes(pool.nodes.iter().map(|node| node.used).sum())
+    );
+    let advice = "see `infinicache pool`, and the log of the cache";
+    match count(|node| node.slow || node.state == NodeState::Lost) {
+        _ if pool.nodes.is_empty() => Finding::bad(subject, found, advice),
+        0 => Finding::good(subject, found),
+        failing => Finding::doubtful(subject, format!("{found}; {failing} slow or lost"), advice),
+    }
+}
+
+/// Returns the origins that the leaders know to fail. Tenants and users without `INFO` see none.
+async fn failing_origins(proxies: &ProxySet) -> Vec<Finding> {
+    let finding = |line: &str| {
+        let (_, fields) = line.strip_prefix("origin_failure")?.split_once(":keys=")?;
+        let (keys, error) = fields.split_once(",error=")?;
+        let [keys, error] = [keys, error].map(|field| field.replace("%2C", ","));
+        Some(Finding::failing_origin(&keys, error))
+    };
+    let replies = proxies.info("tiers").await.unwrap_or_default();
+    let lines = replies.iter().flat_map(|(_, info)| info.lines());
+    lines.filter_map(finding).collect()
+}
+
+/// Lists one key of each bucket, for which the cache asks the bucket's origin.
+async fn buckets(client: &BucketClient) -> Vec<Finding> {
+    let names = match client.has_gateway().await {
+        Ok(false) => return vec![Finding::good("buckets", "none")],
+        Ok(true) => client.list_buckets().await,
+        Err(error) => Err(error),
+    };
+    let names = match names {
+        Ok(names) if names.is_empty() => {
+            return vec![Finding::doubtful("buckets", "none is readable", KEY_ADVICE)];
+        }
+        Ok(names) => names,
+        Err(error) => {
+            let advice = match error.kind() {
+                ErrorKind::Unauthorized => KEY_ADVICE,
+                _ => "check that this host can reach the cache's S3 port",
+            };
+            return vec![Finding::bad("buckets", reading::describe(error), advice)];
+        }
+    };
+    let list = async |name: &String| {
+        let subject = format!("bucket {name}");
+        let first_key = ListOptions::default().limit(1);
+        match client.bucket(name).list(&first_key).await {
+            Ok(_) => Finding::good(&subject, "readable"),
+            // A web server has no listing.
+            Err(error) if error.kind() == ErrorKind::InvalidInput => {
+                let advice = format!("try an object: `infinicache doctor {name}/KEY`");
+                Finding::unknown(&subject, reading::describe(error), &advice)
+            }
+            Err(error) => Finding::failing_origin(&format!("{name}/*"), reading::describe(error)),
+        }
+    };
+    let listings = stream::iter(names.iter().take(MAX_BUCKETS)).map(list);
+    listings.buffered(16).collect().await
+}
+
+/// Checks that a mirror answers at `url`, which a flag or a variable may have given.
+async fn mirror(client: &BucketClient, url: &str) -> Finding {
+    match client.check_mirror().await {
+        Ok(()) => Finding::good("mirror", url),
+        Err(error) => {
+            let advice = "correct --mirror-url or INFINICACHE_MIRROR_URL, or leave both out";
+            Finding::bad("mirror", reading::describe(error), advice)
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! Finds the files of a model or a prefix, and reads them as a loader does.
+
+use infinicache_client::{
+    BucketClient, Error, ErrorKind, Name, ObjectName, Repository,
+    directory::{DirectoryOptions, Source},
+};
+
+use super::{
+    finding::{Finding, ORIGIN_ADVICE},
+    limit::{self, Measured},
+    sample::{Pass, READERS, Sample},
+};
+use crate::{connect::hub_token, human};
+
+/// What the doctor can read.
+pub(super) enum Subject {
+    Repository(Repository),
+    /// A bucket's prefix or object.
+    Object(ObjectName),
+}
+
+/// The files of a subject.
+struct Files {
+    /// The client of the gateway or the mirror.
+    client: BucketClient,
+    /// The subject's name, which for a hub has the commit.
+    url: String,
+    /// Each file's `BUCKET/KEY` and size.
+    entries: Vec<(String, u64)>,
+}
+
+impl Subject {
+    pub(super) fn of(name: &Name) -> Option<Self> {
+        match name {
+            Name::Repository(repository) => Some(Self::Repository(repository.clone())),
+            _ => name.object().map(Self::Object),
+        }
+    }
+
+    fn name(&self) -> String {
+        match self {
+            Self::Repository(repository) => repository.to_string(),
+            Self::Object(object) => object.to_string(),
+        }
+    }
+
+    /// Lists the files, for which the cache checks the caller's access and asks the origin.
+    async fn files(&self, client: &BucketClient) -> Result<Files, Error> {
+        match self {
+            Self::Repository(repository) => {
+                client.check_mirror().await?;
+                let token = hub_token();
+                let mut options = DirectoryOptions::default();
+                if let Some(token) = &token {
+                    options = options.hub_token(token);
+                }
+                // A pattern also matches a single file, which a hub cannot list.
+                let mut root = repository.clone();
+                let path = std::mem::take(&mut root.path);
+                if !path.is_empty() {
+                    options = options.include(&path).include(&format!("{path}/"));
+                }
+                let mut files = resolve(client, &root.to_string(), options).await?;
+                files.client = client.mirror(None, token.as_deref())?;
+                Ok(files)
+            }
+            Self::Object(object) => {
+                let url = self.name();
+                let error = match resolve(client, &url, DirectoryOptions::default()).await {
+                    Err(error) if !error.is_retryable() => error,
+                    result => return result,
+                };
+                let info = client.bucket(&object.bucket).stat(&object.key).await;
+                Ok(Files {
+                    client: client.clone(),
+                    entries: vec![(url.clone(), info.map_err(|_| error)?.size)],
+                    url,
+                })
+            }
+        }
+    }
+
+    /// Returns the finding for an error, with the advice for its kind.
+    fn failure(&self, error: Error) -> Finding {
+        let (check, advice) = match (error.kind(), self) {
+            (ErrorKind::Unauthorized, Self::Repository(_)) => (
+                "access to",
+                "check the name, and set HF_TOKEN to a token that may read the model",
+            ),
+            (ErrorKind::Unauthorized, Self::Object(_)) => (
+                "access to",
+                "set INFINICACHE_ACCESS_KEY_ID and INFINICACHE_SECRET_ACCESS_KEY to a key that may read the bucket",
+            ),
+            (ErrorKind::NotFound | ErrorKind::InvalidInput, _) => (
+                "name",
+                "check the name; `infinicache doctor` shows the buckets and the mirror",
+            ),
+            _ => ("origin of", ORIGIN_ADVICE),
+        };
+        let subject = format!("{check} {}", self.name());
+        Finding::bad(&subject, describe(error), advice)
+    }
+}
+
+async fn resolve(
+    client: &BucketClient,
+    name: &str,
+    options: DirectoryOptions,
+) -> Result<Files, Error> {
+    let manifest = Source::new(client, name, options)?.resolve().await?;
+    let files = manifest.files.into_iter();
+    Ok(Files {
+        client: client.clone(),
+        url: manifest.url,
+        entries: files.map(|file| (file.path, file.size)).collect(),
+    })
+}
+
+/// Returns the message of `error` with its causes.
+pub(super) fn describe(error: Error) -> String {
+    format!("{:#}", anyhow::Error::new(error))
+}
+
+/// Returns the findings about the origin, the access and the speed of `subject`.
+pub(super) async fn check(client: &BucketClient, subject: &Subject) -> Vec<Finding> {
+    let files = match subject.files(client).await {
+        Ok(files) => files,
+        Err(error) => return vec![subject.failure(error)],
+    };
+    let size = files.entries.iter().map(|(_, size)| size).sum();
+    let count = human::count(files.entries.len(), "file");
+    let found = format!("{count} with {}, readable", human::bytes(size));
+    let mut findings = vec![Finding::good(&files.url, found)];
+    if size == 0 {
+        findings.push(Finding::unknown(
+            "speed",
+            "nothing to read",
+            "name a larger model",
+        ));
+        return findings;
+    }
+    match measure(files).await {
+        Ok(measured) => findings.extend(limit::findings(&measured, &subject.name())),
+        Err(error) => findings.push(subject.failure(error)),
+    }
+    findings
+}
+
+async fn measure(files: Files) -> Result<Measured, Error> {
+    let mut sample = Sample::choose(&files.client, files.entries).await?;
+    let first = sample.read_first().await?;
+    let cached = sample.repeat(READERS).await?;
+    // Bytes that the cache does not keep would be fetched from the origin once more.
+    let mut crowded: Option<Pass> = None;
+    if cached.is_direct() {
+        crowded = Some(sample.repeat(4 * READERS).await?);
+    }
+    Ok(Measured {
+        first,
+        cached,
+        crowded,
+        round_trip: sample.round_trip().await?,
+        has_large_files: sample.has_large_files(),
+        are_nodes_unreachable: files.client.bucket("").found_nodes_unreachable(),
+    })
+}
