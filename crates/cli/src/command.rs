@@ -71,7 +71,7 @@ pub enum Command {
     #[command(mut_args = flag_groups::group)]
     Up(Box<up::Up>),
 
-    /// Upload a file or a directory
+    /// Upload a file or a directory, to a key or a bucket
     ///
     /// Readers see the previous value of a key until its upload is complete.
     /// Ctrl-C leaves the previous value in place, and so does a file that changes
@@ -81,10 +81,10 @@ pub enum Command {
     /// special files and empty directories are not stored.
     Put(put::Put),
 
-    /// Download a value to a file or standard output, or a prefix to a directory
+    /// Download a model, an object or a value to a directory, a file or standard output
     Get(get::Get),
 
-    /// Fetch the objects under a prefix from their origin into the cache
+    /// Fetch a model, or the objects under a prefix, from their origin into the cache
     ///
     /// Pages that are already cached are not fetched again. A web server has no
     /// listing, so name each of its objects.
@@ -97,13 +97,14 @@ pub enum Command {
     /// It deletes nothing, unless --confirm, --skip-lost or --discard-held is given.
     Flush(flush::Flush),
 
-    /// List keys and their sizes
+    /// List keys, a bucket's objects or a model's files, with their sizes
     ///
+    /// With a name, it also lists what only the origin has.
     /// Keys are sorted. Listing does not count as an access for eviction, and does
     /// not load values from the backing store.
     Ls(ls::Ls),
 
-    /// Delete keys, by name or by prefix
+    /// Delete keys, by name or by prefix; an origin changes only with --origin
     Del(del::Del),
 
     /// Show the size and expiry of a value, and which nodes hold its chunks

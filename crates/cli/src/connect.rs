@@ -280,6 +280,16 @@ impl Servers {
         })
     }
 
+    /// Returns the flags for the cache whose mirror is at `url`: the given address, or else that URL.
+    pub fn behind_mirror(&self, url: &str) -> Option<Self> {
+        let mut servers = self.clone();
+        // The password is meant for the default address, which the mirror may not belong to.
+        if self.given.is_empty() && !self.has_login() {
+            servers.given = vec![Server::parse(unquote(url)).ok()?];
+        }
+        Some(servers)
+    }
+
     /// Returns whether a password for the Redis port was given.
     pub fn has_login(&self) -> bool {
         let has_login = |server: &Server| server.address().and_then(Address::login).is_some();

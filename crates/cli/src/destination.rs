@@ -1,30 +1,46 @@
-//! The destination of a download: a file that is replaced atomically, or a stream.
+//! The destination of a download: a file that is replaced atomically, one that is overwritten, or a stream.
 
 use std::{
     fmt,
-    fs::{self, File, OpenOptions},
+    fs::{self, File, Metadata, OpenOptions},
     io,
-    os::fd::AsFd,
+    os::{
+        fd::AsFd,
+        unix::fs::{MetadataExt, fchown},
+    },
     path::{Path, PathBuf},
 };
 
 use anyhow::{Context, Result};
+use rustix::io::Errno;
 
-/// An open output file. A regular file gets its final name only when it is complete.
+/// The number of symbolic links that Linux follows.
+const MAX_LINKS: usize = 40;
+
+/// An open output file. Where possible, a regular file changes only when the download is complete.
 #[derive(Debug)]
 pub struct Destination {
     file: File,
     /// The name to use in messages.
     name: PathBuf,
-    /// The temporary and the final path, if the file has yet to be renamed.
-    moves: Option<(PathBuf, PathBuf)>,
+    staged: Option<Staged>,
+}
+
+/// A temporary file beside its target. It is removed on drop.
+#[derive(Debug)]
+struct Staged {
+    temporary: PathBuf,
+    target: PathBuf,
+    /// True if a rename would lose the target's other names, its owner or its extended attributes.
+    keeps_inode: bool,
 }
 
 impl Destination {
     /// Opens `path`, or standard output for `None` or `-`.
     ///
     /// A regular file is written under a temporary name in the same directory until
-    /// [`Destination::complete`]. Devices and pipes are written directly.
+    /// [`Destination::complete`]. Devices, pipes, open descriptors such as `/dev/stdout`, and files
+    /// in a directory that is not writable are written directly.
     ///
     /// # Errors
     ///
@@ -36,16 +52,16 @@ impl Destination {
             return Ok(Self {
                 file,
                 name: "standard output".into(),
-                moves: None,
+                staged: None,
             });
         };
         let opened = open(path);
-        let (file, moves) =
+        let (file, staged) =
             opened.with_context(|| format!("cannot write to {}", path.display()))?;
         Ok(Self {
             file,
             name: path.into(),
-            moves,
+            staged,
         })
     }
 
@@ -58,47 +74,121 @@ impl Destination {
         self.file.try_clone()
     }
 
-    /// Renames the file into place, atomically replacing an existing one.
+    /// Renames the file into place, or copies it into a file that cannot or should not be replaced.
     ///
     /// # Errors
     ///
-    /// If the rename fails. The temporary file is removed then.
-    pub fn complete(mut self) -> Result<()> {
-        if let Some((from, to)) = &self.moves {
-            fs::rename(from, to).with_context(|| format!("cannot write to {self}"))?;
-            self.moves = None;
-        }
-        Ok(())
+    /// If neither is possible. The temporary file is removed then.
+    pub fn complete(self) -> Result<()> {
+        let completed = self.staged.as_ref().map_or(Ok(()), Staged::complete);
+        completed.with_context(|| format!("cannot write to {self}"))
     }
 }
 
-fn open(path: &Path) -> io::Result<(File, Option<(PathBuf, PathBuf)>)> {
+impl Staged {
+    fn complete(&self) -> io::Result<()> {
+        let rename = || fs::rename(&self.temporary, &self.target);
+        let mut contents = if self.keeps_inode {
+            match overwrite(&self.target) {
+                Ok(target) => target,
+                // It is read-only or running, but its directory may still allow a new one.
+                Err(_) => return rename(),
+            }
+        } else {
+            match rename() {
+                Ok(()) => return Ok(()),
+                // A file that is mounted into a container cannot be replaced.
+                Err(error) => overwrite(&self.target).map_err(|_| error)?,
+            }
+        };
+        io::copy(&mut File::open(&self.temporary)?, &mut contents).map(drop)
+    }
+}
+
+impl Drop for Staged {
+    fn drop(&mut self) {
+        // After a rename it is gone, and after a failure that error is the one to report.
+        let _ = fs::remove_file(&self.temporary);
+    }
+}
+
+fn overwrite(path: &Path) -> io::Result<File> {
+    OpenOptions::new().write(true).truncate(true).open(path)
+}
+
+fn open(path: &Path) -> io::Result<(File, Option<Staged>)> {
     let existing = match fs::metadata(path) {
         Ok(existing) => Some(existing),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         Err(error) => return Err(error),
     };
-    if let Some(existing) = &existing
-        && !existing.is_file()
-    {
-        return Ok((OpenOptions::new().write(true).open(path)?, None));
+    if let Some(existing) = &existing {
+        if let Some(stream) = standard_stream(existing) {
+            return Ok((stream, None));
+        } else if !existing.is_file() {
+            return Ok((OpenOptions::new().write(true).open(path)?, None));
+        }
     }
-    // Keep a symbolic link, and replace its target.
-    let target = match &existing {
-        Some(_) => fs::canonicalize(path)?,
-        None if path.file_name().is_some() => path.to_owned(),
-        None => return Err(io::ErrorKind::IsADirectory.into()),
+    let Some(target) = follow_links(path)? else {
+        return Ok((overwrite(path)?, None));
     };
+    if target.file_name().is_none() {
+        return Err(io::ErrorKind::IsADirectory.into());
+    }
     let temporary = target.with_file_name(temporary_name()?);
-    let file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .open(&temporary)?;
-    if let Some(existing) = existing {
+    let file = match File::create_new(&temporary) {
+        Ok(file) => file,
+        Err(error) if existing.is_some() && error.kind() != io::ErrorKind::StorageFull => {
+            return Ok((overwrite(path)?, None));
+        }
+        Err(error) => return Err(error),
+    };
+    let keeps_inode = existing.is_some_and(|existing| {
+        let has_owner = fchown(&file, Some(existing.uid()), Some(existing.gid())).is_ok();
         // Not every file system supports permissions.
         let _ = file.set_permissions(existing.permissions());
+        !has_owner || existing.nlink() > 1 || attribute_bytes(&target) > attribute_bytes(&temporary)
+    });
+    let staged = Staged {
+        temporary,
+        target,
+        keeps_inode,
+    };
+    Ok((file, Some(staged)))
+}
+
+/// Returns standard output or standard error if it is the `existing` file. Opening that again would lose its
+/// position, and fails for a socket.
+fn standard_stream(existing: &Metadata) -> Option<File> {
+    let streams = [
+        io::stdout().as_fd().try_clone_to_owned(),
+        io::stderr().as_fd().try_clone_to_owned(),
+    ];
+    let is_same = |other: Metadata| (other.dev(), other.ino()) == (existing.dev(), existing.ino());
+    let mut files = streams.into_iter().flatten().map(File::from);
+    files.find(|file| file.metadata().is_ok_and(is_same))
+}
+
+/// Returns the path at the end of any symbolic links, which are kept. Returns `None` if they lead to a descriptor,
+/// whose holder would not see a new file.
+fn follow_links(path: &Path) -> io::Result<Option<PathBuf>> {
+    let mut path = std::path::absolute(path)?;
+    for _ in 0..MAX_LINKS {
+        let directory = fs::canonicalize(path.parent().unwrap_or(&path))?;
+        if directory == Path::new("/dev/fd") || directory.starts_with("/proc") {
+            return Ok(None);
+        }
+        match fs::read_link(&path) {
+            Ok(target) => path = directory.join(target),
+            Err(_) => return Ok(Some(path)),
+        }
     }
-    Ok((file, Some((temporary, target))))
+    Err(Errno::LOOP.into())
+}
+
+/// Returns the length of the names of a file's extended attributes, which include its ACL.
+fn attribute_bytes(path: &Path) -> usize {
+    rustix::fs::listxattr(path, &mut [0_u8; 0][..]).unwrap_or(0)
 }
 
 /// Returns a random name for a file that is still being downloaded.
@@ -113,20 +203,14 @@ impl fmt::Display for Destination {
     }
 }
 
-impl Drop for Destination {
-    fn drop(&mut self) {
-        if let Some((temporary, _)) = &self.moves {
-            // The download has already failed, and that error is the one to report.
-            let _ = fs::remove_file(temporary);
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::{
         io::Write,
-        os::unix::fs::{PermissionsExt, symlink},
+        os::{
+            fd::AsRawFd,
+            unix::fs::{PermissionsExt, symlink},
+        },
     };
 
     use super::*;
@@ -205,10 +289,59 @@ mod tests {
     }
 
     #[test]
+    fn hard_links_see_only_a_complete_download() {
+        let directory = Directory::new();
+        let (path, other) = (directory.0.join("file"), directory.0.join("other"));
+        fs::write(&path, "the longer one").unwrap();
+        fs::hard_link(&path, &other).unwrap();
+        let destination = Destination::open(Some(&path)).unwrap();
+        write(&destination, "after");
+        assert_eq!(fs::read(&other).unwrap(), b"the longer one");
+        destination.complete().unwrap();
+        assert_eq!(fs::read(&other).unwrap(), b"after");
+        assert_eq!(directory.names(), ["file", "other"]);
+    }
+
+    #[test]
+    fn holder_of_a_descriptor_sees_the_download() {
+        let mut held = tempfile::NamedTempFile::new().unwrap();
+        let path = format!("/dev/fd/{}", held.as_raw_fd());
+        let destination = Destination::open(Some(Path::new(&path))).unwrap();
+        write(&destination, "after");
+        destination.complete().unwrap();
+        assert_eq!(io::read_to_string(&mut held).unwrap(), "after");
+    }
+
+    #[test]
+    fn dangling_link_gets_its_target() {
+        let directory = Directory::new();
+        let link = directory.0.join("link");
+        symlink("file", &link).unwrap();
+        let destination = Destination::open(Some(&link)).unwrap();
+        write(&destination, "after");
+        destination.complete().unwrap();
+        assert_eq!(fs::read(directory.0.join("file")).unwrap(), b"after");
+    }
+
+    #[test]
+    fn file_in_a_read_only_directory_is_overwritten() {
+        let directory = Directory::new();
+        let path = directory.0.join("file");
+        fs::write(&path, "the longer one").unwrap();
+        let set_mode = |mode| fs::set_permissions(&directory.0, fs::Permissions::from_mode(mode));
+        set_mode(0o555).unwrap();
+        let destination = Destination::open(Some(&path)).unwrap();
+        write(&destination, "after");
+        destination.complete().unwrap();
+        set_mode(0o755).unwrap();
+        assert_eq!(fs::read(&path).unwrap(), b"after");
+    }
+
+    #[test]
     fn device_is_written_directly() {
         let destination = Destination::open(Some(Path::new("/dev/null"))).unwrap();
         write(&destination, "nothing");
-        assert!(destination.moves.is_none());
+        assert!(destination.staged.is_none());
     }
 
     #[test]

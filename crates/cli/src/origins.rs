@@ -1,10 +1,11 @@
 //! Finds out which keys have an origin. The cache's own listing has only the cached ones of those.
 
 use anyhow::Result;
+use infinicache_daemon::ByteSize;
 use infinicache_engine::Error;
 use infinicache_remote::ProxySet;
 
-use crate::{connect::Servers, exit, key::Key};
+use crate::connect::Servers;
 
 /// Where the keys of a policy come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,9 +18,19 @@ pub enum Source {
     WebServer,
 }
 
-/// The prefixes of one database's policies, in matching order.
+#[derive(Debug)]
+struct Policy {
+    prefix: Vec<u8>,
+    source: Source,
+    quota: Option<ByteSize>,
+}
+
+/// The policies of one database, in matching order.
 #[derive(Debug, Default)]
-pub struct Origins(Vec<(Vec<u8>, Source)>);
+pub struct Origins {
+    policies: Vec<Policy>,
+    is_known: bool,
+}
 
 impl Origins {
     /// Returns the policies of the first cache. Tenants and users without `INFO` get none.
@@ -35,7 +46,8 @@ impl Origins {
         }
     }
 
-    fn parse(info: &str, database: u32) -> Self {
+    /// Parses the section `tiers` of `INFO`.
+    pub fn parse(info: &str, database: u32) -> Self {
         let policy = |line: &str| {
             let (_, fields) = line.strip_prefix("policy")?.split_once(":keys=")?;
             let mut fields = fields.split(',');
@@ -47,36 +59,55 @@ impl Origins {
                 Some(_) => Source::Store,
             };
             let applies = setting("db=").is_none_or(|number| number.parse() == Ok(database));
-            applies.then(|| (prefix.into_bytes(), source))
+            applies.then(|| Policy {
+                prefix: prefix.into_bytes(),
+                source,
+                quota: setting("quota=").and_then(|size| size.parse().ok()),
+            })
         };
-        Self(info.lines().filter_map(policy).collect())
+        Self {
+            policies: info.lines().filter_map(policy).collect(),
+            is_known: true,
+        }
+    }
+
+    /// Returns whether the cache has shown its policies. If not, no key seems to have an origin.
+    pub fn is_known(&self) -> bool {
+        self.is_known
+    }
+
+    fn find(&self, key: &[u8]) -> Option<&Policy> {
+        self.policies.iter().find(|it| key.starts_with(&it.prefix))
+    }
+
+    /// Returns whether `key` is known to have an origin.
+    pub fn has_origin(&self, key: &[u8]) -> bool {
+        self.policy_of(key).1 != Source::Cache
+    }
+
+    /// Returns the quota that applies to all keys that start with `prefix`.
+    pub fn quota_of(&self, prefix: &[u8]) -> Option<ByteSize> {
+        let is_below =
+            |it: &Policy| it.prefix.len() > prefix.len() && it.prefix.starts_with(prefix);
+        if self.policies.iter().any(is_below) {
+            return None;
+        }
+        self.find(prefix)?.quota
     }
 
     /// Returns the prefix of the policy that applies to `key`, and its source.
     pub fn policy_of(&self, key: &[u8]) -> (&[u8], Source) {
-        let policy = self.0.iter().find(|(prefix, _)| key.starts_with(prefix));
-        policy.map_or((&[], Source::Cache), |(prefix, source)| (prefix, *source))
+        let policy = self.find(key);
+        policy.map_or((&[], Source::Cache), |it| (&it.prefix, it.source))
     }
 
     /// Returns those of `prefix` and the prefixes of policies below it that have an origin.
     pub fn within<'a>(&'a self, prefix: &'a [u8]) -> Vec<&'a [u8]> {
-        let mut parts = Vec::from_iter(self.0.iter().map(|(start, _)| &start[..]).chain([prefix]));
-        parts.retain(|part| part.starts_with(prefix) && self.policy_of(part).1 != Source::Cache);
+        let starts = self.policies.iter().map(|policy| &policy.prefix[..]);
+        let mut parts = Vec::from_iter(starts.chain([prefix]));
+        parts.retain(|part| part.starts_with(prefix) && self.has_origin(part));
         parts.sort_unstable();
         parts.dedup();
         parts
-    }
-}
-
-/// Prints `consequence` to standard error if keys under `prefix` are known to have an origin.
-pub async fn warn_of_origin(servers: &Servers, prefix: &Key, consequence: &str) {
-    if let Ok(proxies) = servers.proxies().await
-        && let Ok(origins) = Origins::load(servers, &proxies).await
-        && let Some(part) = origins.within(prefix.as_ref()).first()
-    {
-        exit::notice(format_args!(
-            "{} has an origin: {consequence}",
-            Key::from_bytes(*part)
-        ));
     }
 }

@@ -7,6 +7,7 @@
 use std::{
     fs::File,
     io::{self, Write},
+    mem,
     pin::Pin,
     task::{Context, Poll, ready},
     thread,
@@ -68,6 +69,18 @@ impl FileReader {
             current: Bytes::new(),
         })
     }
+
+    /// Returns the next bytes without copying them, or `None` at the end of the file.
+    ///
+    /// # Errors
+    ///
+    /// If the file cannot be read, or has changed.
+    pub async fn next_block(&mut self) -> io::Result<Option<Bytes>> {
+        if self.current.is_empty() {
+            self.current = self.blocks.recv().await.transpose()?.unwrap_or_default();
+        }
+        Ok(Some(mem::take(&mut self.current)).filter(|block| !block.is_empty()))
+    }
 }
 
 /// The length and modification time of a regular file, used to detect changes.
@@ -108,7 +121,11 @@ fn read_block(file: &File) -> io::Result<Bytes> {
     let mut block = Vec::with_capacity(BLOCK);
     loop {
         match rustix::io::read(file, spare_capacity(&mut block)) {
-            Ok(_) => return Ok(block.into()),
+            Ok(_) => {
+                // A pipe gives 64 KiB at a time, and an upload keeps its blocks until a part is full.
+                block.shrink_to_fit();
+                return Ok(block.into());
+            }
             Err(Errno::INTR) => {}
             Err(error) => return Err(error.into()),
         }

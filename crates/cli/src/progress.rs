@@ -59,6 +59,17 @@ impl Progress {
         self.bar.inc(bytes as u64);
     }
 
+    /// Records that `done` of `total` bytes were transferred.
+    pub fn set(&self, done: u64, total: u64) {
+        self.bar.set_length(total);
+        self.bar.set_position(done);
+    }
+
+    /// Returns the number of bytes that were transferred.
+    pub fn position(&self) -> u64 {
+        self.bar.position()
+    }
+
     /// Shows how many files of a directory are done.
     pub fn set_files(&self, done: usize, total: usize) {
         let (label, total) = (&self.label, human::count(total, "file"));

@@ -1,89 +1,52 @@
-//! Uploads or downloads one value.
+//! Downloads one value, object or file of a model.
 
-use std::{fmt::Display, fs::File, time::Duration};
+use std::{fmt::Display, fs::File, ops::Range, pin::pin};
 
-use anyhow::{Context, Result};
-use clap::Args;
-use infinicache_client::{Client, Download, ErrorKind, PutOptions};
+use anyhow::Result;
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt, TryStreamExt, stream};
+use infinicache_client::Error;
+use tokio_util::task::AbortOnDropHandle;
 
-use crate::{
-    connect::positive_duration,
-    exit,
-    key::Key,
-    pipe::{FileReader, FileSnapshot, FileWriter},
-    progress::Progress,
-};
+use crate::{exit, pipe::FileWriter, progress::Progress};
 
-/// The expiry and the condition of an upload.
-#[derive(Args, Clone, Copy, Debug)]
-pub struct UploadOptions {
-    /// Time to live, such as 90s, 10m or 2h; no expiry by default
-    #[arg(long, value_name = "TIME", value_parser = positive_duration)]
-    pub ttl: Option<Duration>,
+/// The size of one request for a range: one page of an origin's object.
+pub const RANGE_BYTES: u64 = 8 << 20;
 
-    /// Store only if the key does not exist; in a directory, skip the files that do
-    #[arg(long, conflicts_with = "xx")]
-    pub nx: bool,
+/// The number of such requests in progress. With the writer's queue, they take up to 192 MiB for any size.
+const RANGES_AHEAD: usize = 8;
 
-    /// Store only if the key exists; in a directory, skip the files that do not
-    #[arg(long)]
-    pub xx: bool,
+/// Returns the bytes of `range` in order, from concurrent calls of `read` for its parts.
+pub fn read_ahead<F>(
+    range: Range<u64>,
+    read: impl Fn(Range<u64>) -> F,
+) -> impl Stream<Item = Result<Bytes>>
+where
+    F: Future<Output = Result<Bytes, Error>> + Send + 'static,
+{
+    let end = range.end;
+    let reads = stream::iter(range.step_by(RANGE_BYTES as usize)).map(move |start| {
+        // A task keeps its request from timing out while the output is not read.
+        let reading = tokio::spawn(read(start..end.min(start + RANGE_BYTES)));
+        AbortOnDropHandle::new(reading)
+    });
+    reads.buffered(RANGES_AHEAD).map(|joined| Ok(joined??))
 }
 
-impl UploadOptions {
-    fn for_client(self, size: Option<u64>) -> PutOptions {
-        let mut options = PutOptions::default();
-        if let Some(size) = size {
-            options = options.size(size);
-        }
-        if let Some(ttl) = self.ttl {
-            options = options.ttl(ttl);
-        }
-        match (self.nx, self.xx) {
-            (true, _) => options.if_absent(),
-            (_, true) => options.if_present(),
-            _ => options,
-        }
-    }
-}
-
-/// Uploads `file` as `key`. Returns `false` if the condition in `options` did not hold.
-///
-/// # Errors
-///
-/// If the file cannot be read or no longer matches `snapshot`, or the cache does not store it.
-pub async fn send(
-    client: &Client,
-    key: &Key,
-    file: File,
-    snapshot: Option<FileSnapshot>,
-    options: UploadOptions,
-    progress: &Progress,
-) -> Result<bool> {
-    let reader = progress.wrap_reader(FileReader::new(file, snapshot)?);
-    let options = options.for_client(snapshot.map(|snapshot| snapshot.length));
-    match client.put_reader(key, reader, options).await {
-        Ok(_) => Ok(true),
-        Err(error) if error.kind() == ErrorKind::PreconditionFailed => Ok(false),
-        Err(error) if error.kind() == ErrorKind::Unauthorized => Err(error)
-            .context("uploading requires a user with ~* +@read +@write and no tenant prefix"),
-        Err(error) => Err(error.into()),
-    }
-}
-
-/// Copies `download` to `file`, which error messages call `name`.
+/// Copies `pieces` to `file`, which error messages call `name`.
 ///
 /// # Errors
 ///
 /// If the download or a write fails.
 pub async fn receive(
-    mut download: Download,
+    pieces: impl Stream<Item = Result<Bytes>>,
     file: File,
     name: impl Display,
     progress: &Progress,
 ) -> Result<()> {
+    let mut pieces = pin!(pieces);
     let mut writer = FileWriter::new(file)?;
-    while let Some(piece) = download.try_next().await? {
+    while let Some(piece) = pieces.try_next().await? {
         let length = piece.len();
         if !writer.write(piece).await {
             break;

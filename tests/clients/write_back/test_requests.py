@@ -129,7 +129,7 @@ class Requests(Case):
         for number in range(9):
             self.s3.put_object(Bucket="scratch", Key=str(number), Body=LARGE)
         self.assertIn("belongs to an origin", self.redis("SET ckpt/down x"))
-        self.assertIn("belongs to an origin", self.command(f"put ckpt/down {__file__}", succeeds=False))
+        self.assertIn("only cached copies", self.command("del --prefix ckpt/"))
         for line in "PEXPIRE ckpt/down 1", "DEL ckpt/deny", "RENAME ckpt/throttle x", "FLUSHALL":
             self.redis(line)
         self.origin.fault = ""

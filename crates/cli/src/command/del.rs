@@ -1,9 +1,11 @@
 //! `infinicache del`: deletes keys, by name or by prefix.
+//!
+//! Only `--origin` uses the gateway. Everything else is a `DEL`, which cannot change an origin.
 
 use anyhow::{Context, Result, ensure};
 use clap::{ArgGroup, Args};
 use futures_util::{StreamExt, TryStreamExt};
-use infinicache_client::Client;
+use infinicache_client::{BucketClient, Client, ListOptions, Name, ObjectName};
 
 use crate::{
     connect::Servers,
@@ -11,14 +13,19 @@ use crate::{
     human,
     key::{Key, escape},
     listing::{self, BATCH},
-    origins::warn_of_origin,
+    name::{self, Naming},
+    origins::Origins,
+    store,
 };
 
 const EXAMPLES: &str = "  \
   infinicache del backup
   infinicache del model-1 model-2 model-3
-  infinicache del --prefix models/old/ --dry-run
-  infinicache del --prefix models/old/";
+  infinicache del --prefix scratch/old/ --dry-run
+  infinicache del --prefix s3://ckpt/step-1000/ --origin";
+
+const CHOICES: &str =
+    "`infinicache evict` frees the cached copies, and `del --origin` deletes the objects";
 
 #[derive(Args)]
 #[command(
@@ -26,8 +33,8 @@ const EXAMPLES: &str = "  \
     group = ArgGroup::new("selection").required(true),
 )]
 pub struct Del {
-    /// Keys to delete; a missing key does not stop the others from being deleted
-    #[arg(group = "selection", value_name = "KEY")]
+    /// Keys, BUCKET/KEY or s3://BUCKET/KEY; a missing key does not stop the others from being deleted
+    #[arg(group = "selection", value_name = "NAME")]
     keys: Vec<Key>,
 
     /// Delete every key that starts with this text; it is not a pattern, and must not be empty
@@ -38,6 +45,10 @@ pub struct Del {
     #[arg(long, group = "selection")]
     all: bool,
 
+    /// Delete a bucket's objects at its origin too. This cannot be undone; `infinicache evict` only frees memory
+    #[arg(long, conflicts_with_all = ["all", "literal"])]
+    origin: bool,
+
     /// With --prefix or --all: print the keys instead of deleting them
     #[arg(long, conflicts_with = "keys")]
     dry_run: bool,
@@ -47,15 +58,16 @@ pub struct Del {
     quiet: bool,
 
     #[command(flatten)]
+    naming: Naming,
+
+    #[command(flatten)]
     servers: Servers,
 }
 
 impl Del {
     pub fn run(self) -> Result<()> {
         if !self.keys.is_empty() {
-            return self
-                .servers
-                .run(async |client| self.delete_keys(client).await);
+            return self.run_for_keys();
         }
         let prefix = self.prefix.clone().unwrap_or_default();
         // An unset shell variable must not empty the cache.
@@ -63,22 +75,105 @@ impl Del {
             self.all || !prefix.as_ref().is_empty(),
             ExitReason::Invalid("--prefix is empty: use --all to delete every key".into())
         );
-        let delete = async |client: &Client| {
-            if self.dry_run {
-                print_keys(client, &prefix).await
-            } else {
-                self.delete_prefix(client, &prefix).await
-            }
+        let name = self.naming.resolve_prefix(&self.servers, &prefix)?;
+        let result = if self.origin {
+            let object = self.object_of(&name)?;
+            let delete = async |client: &BucketClient| self.delete_objects(client, &object).await;
+            self.servers.run_buckets(delete)
+        } else {
+            let key = key_of(&name)?;
+            self.servers.run(async |client| {
+                let origins = Origins::load(&self.servers, client.proxies()).await?;
+                let with_origin = origins.within(key.as_ref());
+                self.check_url(&name, &origins, !with_origin.is_empty())
+                    .await?;
+                if self.dry_run {
+                    return print_keys(client, &key).await;
+                }
+                let deleted = delete_prefix(client, &key).await?;
+                if let Some(part) = with_origin.first() {
+                    self.warn_of_origin(&Key::from_bytes(*part));
+                }
+                self.report(deleted, "key")
+            })
         };
-        let what = || format!("cannot delete the prefix {prefix} from {}", self.servers);
-        self.servers.run(delete).with_context(what)
+        result.with_context(|| format!("cannot delete the prefix {prefix} from {}", self.servers))
     }
 
-    async fn delete_keys(&self, client: &Client) -> Result<()> {
+    fn run_for_keys(&self) -> Result<()> {
+        let resolve = |key| self.naming.resolve(&self.servers, key);
+        let names: Vec<_> = self.keys.iter().map(resolve).collect::<Result<_>>()?;
+        if self.origin {
+            let objects = names.iter().map(|name| self.object_of(name));
+            let objects = objects.collect::<Result<Vec<_>>>()?;
+            return self.servers.run_buckets(async |client| {
+                self.delete_each(async |at| delete_object(client, &objects[at]).await)
+                    .await
+            });
+        }
+        let keys = names.iter().map(key_of).collect::<Result<Vec<_>>>()?;
+        self.servers.run(async |client| {
+            let origins = Origins::load(&self.servers, client.proxies()).await?;
+            for (name, key) in names.iter().zip(&keys) {
+                let has_origin = origins.has_origin(key.as_ref());
+                self.check_url(name, &origins, has_origin).await?;
+            }
+            if let Some(key) = keys.iter().find(|key| origins.has_origin(key.as_ref())) {
+                self.warn_of_origin(key);
+            }
+            self.delete_each(async |at| Ok(client.delete(&keys[at]).await?))
+                .await
+        })
+    }
+
+    /// Returns what `--origin` deletes for `name`.
+    fn object_of(&self, name: &Name) -> Result<ObjectName> {
+        // `--prefix ckpt` also stands for `ckpt-old/`, so it does not name one bucket.
+        let has_bucket = key_of(name)?.as_ref().contains(&b'/');
+        let object = name
+            .object()
+            .filter(|_| has_bucket && self.servers.first_database() == 0);
+        object.ok_or_else(|| {
+            name::unsupported(name, "--origin requires s3://BUCKET/KEY, in database 0")
+        })
+    }
+
+    /// Refuses a bucket's URL if a `DEL` would leave its objects in place, which the caller cannot expect.
+    async fn check_url(&self, name: &Name, origins: &Origins, has_origin: bool) -> Result<()> {
+        let Name::Object(object) = name else {
+            return Ok(());
+        };
+        let problem = if has_origin {
+            format!("it has an origin: {CHOICES}")
+        } else if !origins.is_known() {
+            format!("it may have an origin: {CHOICES}")
+        } else if !name::has_bucket(&self.servers, &object.bucket)
+            .await
+            .unwrap_or(true)
+        {
+            format!(
+                "the cache has no bucket {:?} that you may use",
+                object.bucket
+            )
+        } else {
+            return Ok(());
+        };
+        Err(name::unsupported(name, &problem))
+    }
+
+    fn warn_of_origin(&self, key: &Key) {
+        if !self.quiet {
+            exit::notice(format_args!(
+                "{key} has an origin: only cached copies are deleted; {CHOICES}"
+            ));
+        }
+    }
+
+    /// Calls `delete` with the index of each argument. It returns whether that existed.
+    async fn delete_each(&self, delete: impl AsyncFn(usize) -> Result<bool>) -> Result<()> {
         let mut missing = Vec::new();
-        for key in &self.keys {
-            let deleted = client.delete(key).await.with_context(|| self.failed(key))?;
-            if !deleted {
+        for (at, key) in self.keys.iter().enumerate() {
+            if !delete(at).await.with_context(|| self.failed(key))? {
                 missing.push(key);
             }
         }
@@ -96,28 +191,72 @@ impl Del {
         Err(ExitReason::NoSuchKey).with_context(|| self.failed(last))
     }
 
-    /// Deletes while scanning, so that memory does not grow with the number of keys.
-    async fn delete_prefix(&self, client: &Client, prefix: &Key) -> Result<()> {
+    /// Deletes page by page, so that memory does not grow with the number of objects.
+    async fn delete_objects(&self, client: &BucketClient, prefix: &ObjectName) -> Result<()> {
+        let bucket = client.bucket(&prefix.bucket);
+        let mut options = ListOptions::default().prefix(&prefix.key);
         let mut deleted = 0;
-        let mut batches = client.list(prefix).try_chunks(BATCH);
-        while let Some(batch) = batches.next().await {
-            let count = match batch {
-                Ok(keys) => client.delete_many(keys).await,
-                Err(failed) => Err(failed.1),
-            };
-            let so_far = || format!("stopped after {}", human::count(deleted, "key"));
-            deleted += count.with_context(so_far)? as usize;
+        loop {
+            let so_far = || format!("stopped after {}", human::count(deleted, "object"));
+            let page = bucket.list(&options).await.with_context(so_far)?;
+            let keys = Vec::from_iter(page.objects.into_iter().map(|object| object.key));
+            if self.dry_run {
+                let line = |key| escape(format!("{}/{key}", prefix.bucket).as_bytes()).into_owned();
+                exit::print_async(keys.iter().map(|key| line(key) + "\n").collect()).await?;
+            } else {
+                bucket.delete_many(&keys).await.with_context(so_far)?;
+                deleted += keys.len();
+            }
+            match page.next_token {
+                Some(token) => options = options.token(token),
+                None if self.dry_run => return Ok(()),
+                None => return self.report(deleted, "object"),
+            }
         }
+    }
+
+    fn report(&self, deleted: usize, noun: &str) -> Result<()> {
         if self.quiet {
             return Ok(());
         }
-        warn_of_origin(&self.servers, prefix, "only cached copies were deleted").await;
-        exit::print(&format!("deleted {}\n", human::count(deleted, "key")))
+        exit::print(&format!("deleted {}\n", human::count(deleted, noun)))
     }
 
     fn failed(&self, key: &Key) -> String {
         format!("cannot delete {key} from {}", self.servers)
     }
+}
+
+fn key_of(name: &Name) -> Result<Key> {
+    let reason = "a mirror is read-only: `infinicache evict` frees its cached copy";
+    let key = name.key().ok_or_else(|| name::unsupported(name, reason))?;
+    Ok(Key::from_bytes(key))
+}
+
+/// Returns whether the object existed.
+async fn delete_object(client: &BucketClient, object: &ObjectName) -> Result<bool> {
+    let bucket = client.bucket(&object.bucket);
+    // A write-back bucket accepts a delete even while its origin cannot be asked.
+    if let Ok(None) = store::etag_of(&bucket, &object.key).await {
+        return Ok(false);
+    }
+    bucket.delete(&object.key).await?;
+    Ok(true)
+}
+
+/// Deletes while scanning, so that memory does not grow with the number of keys. Returns their number.
+async fn delete_prefix(client: &Client, prefix: &Key) -> Result<usize> {
+    let mut deleted = 0;
+    let mut batches = client.list(prefix).try_chunks(BATCH);
+    while let Some(batch) = batches.next().await {
+        let count = match batch {
+            Ok(keys) => client.delete_many(keys).await,
+            Err(failed) => Err(failed.1),
+        };
+        let so_far = || format!("stopped after {}", human::count(deleted, "key"));
+        deleted += count.with_context(so_far)? as usize;
+    }
+    Ok(deleted)
 }
 
 async fn print_keys(client: &Client, prefix: &Key) -> Result<()> {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use clap::Args;
+use infinicache_client::Name;
 use infinicache_engine::Error;
 use infinicache_host::clock;
 use infinicache_remote::LeaderClient;
@@ -21,6 +22,8 @@ use crate::{
     directory::batch::with_retries,
     exit::{self, ExitReason},
     human,
+    key::Key,
+    name,
     progress::Progress,
 };
 
@@ -41,7 +44,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Args)]
 #[command(after_help = exit::help(EXAMPLES))]
 pub struct Flush {
-    /// Bucket with write=back, and the start of the keys to wait for
+    /// Bucket with write=back, and the start of the keys to wait for; may start with s3://
     #[arg(value_name = "BUCKET[/PREFIX]")]
     target: String,
 
@@ -84,10 +87,18 @@ impl Flush {
             self.servers.is_one_default_database(),
             ExitReason::Invalid(text.into())
         );
-        let target = without_scheme(&self.target);
-        let flushing = self
-            .servers
-            .inspect(async |proxies| self.act(&proxies.all()[0], target).await);
+        let target = without_scheme(&self.target)?;
+        let is_waiting = !(self.list || self.give_up || self.skip_lost || self.discard_held);
+        let flushing = if is_waiting && name::has_only_access_key(&self.servers)? {
+            self.servers.run_buckets(async |client| {
+                let (bucket, prefix) = target.split_once('/').unwrap_or((target, ""));
+                client.bucket(bucket).flush(prefix).await?;
+                report_flushed(target)
+            })
+        } else {
+            self.servers
+                .inspect(async |proxies| self.act(&proxies.all()[0], target).await)
+        };
         flushing.with_context(|| format!("cannot flush {target:?}"))
     }
 
@@ -101,11 +112,10 @@ impl Flush {
             // The write holds the whole bucket.
             target = bucket;
             key.truncate(bucket.len() + 1);
-            let prefixes = Vec::from_iter(
-                self.with
-                    .iter()
-                    .map(|prefix| without_scheme(prefix).to_owned()),
-            );
+            let mut prefixes = Vec::new();
+            for prefix in &self.with {
+                prefixes.push(without_scheme(prefix)?.to_owned());
+            }
             let Some(token) = self.confirm.clone() else {
                 let all = writes::list(leader, &key).await?;
                 return exit::print(&writes::preview(&all, &name, &prefixes)?);
@@ -123,7 +133,7 @@ impl Flush {
             Self::decide(leader, &key, BacklogRequest::DiscardHeld).await?;
         }
         self.wait(leader, &key).await?;
-        exit::print(&format!("{} is flushed\n", target.escape_debug()))
+        report_flushed(target)
     }
 
     async fn decide(leader: &LeaderClient, key: &Bytes, decision: BacklogRequest) -> Result<()> {
@@ -189,6 +199,18 @@ async fn poll(
     }
 }
 
-fn without_scheme(name: &str) -> &str {
-    name.strip_prefix("s3://").unwrap_or(name)
+fn report_flushed(target: &str) -> Result<()> {
+    exit::print(&format!("{} is flushed\n", target.escape_debug()))
+}
+
+/// Returns `BUCKET[/PREFIX]` for any name of that.
+fn without_scheme(text: &str) -> Result<&str> {
+    match name::parse(&Key::from_bytes(text))? {
+        Name::Key(_) => Ok(text),
+        Name::Object(_) => Ok(text.split_once("://").map_or(text, |(_, rest)| rest)),
+        name => Err(name::unsupported(
+            &name,
+            "a mirror is read-only, and has nothing to flush",
+        )),
+    }
 }

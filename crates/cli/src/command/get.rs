@@ -1,35 +1,49 @@
-//! `infinicache get`: downloads a value to a file, or a prefix to a directory.
+//! `infinicache get`: downloads a value to a file, or a prefix or a model to a directory.
 
 use std::{
+    future::ready,
     ops::Range,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
 use clap::Args;
-use infinicache_client::{Client, ErrorKind};
+use futures_util::{Stream, StreamExt, TryStreamExt, stream};
+use infinicache_client::{
+    Client, Error, ErrorKind, Name, ObjectName, Repository,
+    directory::{DirectoryOptions, Event, Source},
+};
 use infinicache_daemon::ByteSize;
 
 use crate::{
-    connect::Servers,
+    connect::{self, Servers},
     destination::Destination,
     directory::{batch::Concurrency, download, files},
     exit::{self, ExitReason},
     key::Key,
+    model,
+    name::{self, Naming},
     progress::Progress,
-    transfer,
+    transfer::{self, RANGE_BYTES},
 };
 
 const EXAMPLES: &str = "  \
+  infinicache get hf://openai-community/gpt2 ./gpt2 --exclude '*.bin'
+  infinicache get --recursive s3://models/bert ./bert
   infinicache get backup -o ./backup.tar
-  infinicache get --recursive models/bert ./bert
   infinicache get photos | tar x
   infinicache get model --range 0..4KiB | xxd";
+
+/// The files by which the Python package marks a directory that it has saved.
+const SAVE_MARKS: [&str; 2] = ["/.manifest.json", "/.requires-manifest"];
 
 #[derive(Args)]
 #[command(after_help = exit::help(EXAMPLES))]
 pub struct Get {
-    /// The key, or the key prefix with --recursive
+    /// A key, BUCKET/KEY, s3://BUCKET/KEY or hf://OWNER/NAME[@REVISION][/PATH]; with --recursive, a prefix
+    #[arg(value_name = "NAME")]
     key: Key,
 
     /// Same as --output
@@ -46,9 +60,23 @@ pub struct Get {
     #[arg(long, value_name = "START..END", value_parser = range, default_value = "..", hide_default_value = true)]
     range: Range<u64>,
 
-    /// Download each key KEY/PATH to the file PATH in the output directory
+    /// Download each NAME/PATH to the file PATH in the output directory; implied for a model's directory
+    ///
+    /// For a URL, the directory appears or changes in one step, and only changed files are fetched.
+    /// It must be new, empty, or the result of an earlier `get`.
     #[arg(long, short, conflicts_with = "range")]
     recursive: bool,
+
+    /// Of a model or a bucket's prefix, download only the files that match one of these patterns
+    #[arg(long, value_name = "PATTERN", conflicts_with = "range")]
+    include: Vec<String>,
+
+    /// Of a model or a bucket's prefix, leave out the files that match this pattern
+    #[arg(long, value_name = "PATTERN", conflicts_with = "range")]
+    exclude: Vec<String>,
+
+    #[command(flatten)]
+    naming: Naming,
 
     #[command(flatten)]
     concurrency: Concurrency,
@@ -63,46 +91,190 @@ pub struct Get {
 
 impl Get {
     pub fn run(self) -> Result<()> {
-        let output = self.output.as_deref().or(self.file.as_deref());
-        if self.recursive {
-            return self.get_directory(output);
-        }
-        let get = async |client: &Client| {
-            let download = match client.open_range(&self.key, self.range.clone()).await {
-                Err(error)
-                    if error.kind() == ErrorKind::NotFound
-                        && (self.key.as_ref().ends_with(b"/")
-                            || output.is_some_and(Path::is_dir)) =>
-                {
-                    return Err(ExitReason::NotRecursive.into());
-                }
-                download => download?,
-            };
-            let label = format!("get {}", self.key);
-            let range = download.range();
-            let progress = Progress::new(label, Some(range.end - range.start), self.quiet);
-            let destination = Destination::open(output)?;
-            transfer::receive(download, destination.file()?, &destination, &progress).await?;
-            destination.complete()?;
-            progress.finish();
-            Ok(())
+        let has_patterns = !self.include.is_empty() || !self.exclude.is_empty();
+        let is_directory = self.recursive || has_patterns;
+        let (shown, name) = if is_directory {
+            self.directory()?;
+            let prefix = self.key.to_directory_prefix();
+            let name = self.naming.resolve_prefix(&self.servers, &prefix)?;
+            (prefix, name)
+        } else {
+            let name = self.naming.resolve(&self.servers, &self.key)?;
+            (self.key.clone(), name)
         };
-        let what = || format!("cannot get {} from {}", self.key, self.servers);
-        self.servers.run(get).with_context(what)
+        let result = match &name {
+            Name::Key(_) if has_patterns => {
+                let reason = "--include and --exclude require an s3:// or hf:// name";
+                return Err(name::unsupported(&name, reason));
+            }
+            Name::Key(_) if is_directory => self.get_keys(&shown),
+            Name::Key(_) => self.servers.run(async |client| self.get_key(client).await),
+            Name::Object(object) if is_directory => {
+                connect::run_unconnected(async || self.get_prefix(object).await)
+            }
+            Name::Object(object) => {
+                connect::run_unconnected(async || self.get_object(object).await)
+            }
+            Name::Repository(repository) => {
+                connect::run_unconnected(async || self.get_model(repository, is_directory).await)
+            }
+            Name::Image(_) => {
+                let reason = "an image is not a file: pull it through the mirror port";
+                return Err(name::unsupported(&name, reason));
+            }
+        };
+        result.with_context(|| format!("cannot get {shown} from {}", self.servers))
     }
 
-    fn get_directory(&self, output: Option<&Path>) -> Result<()> {
-        let missing = || ExitReason::Invalid("--recursive requires an output directory".into());
-        let output = output.filter(|path| *path != "-").ok_or_else(missing)?;
-        let prefix = self.key.to_directory_prefix();
+    fn output(&self) -> Option<&Path> {
+        self.output.as_deref().or(self.file.as_deref())
+    }
+
+    /// Returns the output of a download that has several files.
+    fn directory(&self) -> Result<&Path> {
+        let invalid = |text: &str| ExitReason::Invalid(text.into());
+        ensure!(
+            self.range == (0..u64::MAX),
+            invalid("--range requires the name of one file")
+        );
+        let missing = || invalid("downloading a directory requires an output directory");
+        Ok(self
+            .output()
+            .filter(|path| *path != "-")
+            .ok_or_else(missing)?)
+    }
+
+    /// Converts the error of the first request for one file.
+    fn explain(&self, error: Error) -> anyhow::Error {
+        let may_be_directory =
+            self.key.as_ref().ends_with(b"/") || self.output().is_some_and(Path::is_dir);
+        if error.kind() == ErrorKind::NotFound && may_be_directory {
+            return ExitReason::NotRecursive.into();
+        }
+        error.into()
+    }
+
+    async fn get_key(&self, client: &Client) -> Result<()> {
+        let opening = client.open_range(&self.key, self.range.clone());
+        let download = opening.await.map_err(|error| self.explain(error))?;
+        self.save(download.range(), download.err_into()).await
+    }
+
+    async fn get_object(&self, object: &ObjectName) -> Result<()> {
+        ensure!(!object.key.is_empty(), ExitReason::NotRecursive);
+        let bucket = self.servers.buckets()?.bucket(&object.bucket);
+        let Range { start, end } = self.range;
+        // The first response chooses the version.
+        let split = end.min(start.saturating_add(RANGE_BYTES));
+        let reading = bucket.get_range(&object.key, None, start..split);
+        let (first, info) = reading.await.map_err(|error| self.explain(error))?;
+        let end = end.min(info.size);
+        let rest = transfer::read_ahead(split..end, |range| {
+            let (bucket, info) = (bucket.clone(), info.clone());
+            async move {
+                Ok(bucket
+                    .get_range(&info.key, Some(&info.etag), range)
+                    .await?
+                    .0)
+            }
+        });
+        let pieces = stream::once(ready(Ok(first))).chain(rest);
+        self.save(start..end, pieces).await
+    }
+
+    async fn get_model(&self, repository: &Repository, is_directory: bool) -> Result<()> {
+        let path = &repository.path;
+        if !is_directory && !path.is_empty() {
+            let (source, files) = model::list(&self.servers, repository).await?;
+            if let Some(file) = files.into_iter().find(|file| file.name == *path) {
+                let range = self.range.start..self.range.end.min(file.size);
+                let pieces = transfer::read_ahead(range.clone(), |range| {
+                    let (source, file) = (source.clone(), file.clone());
+                    async move { source.read(&file, range).await }
+                });
+                return self.save(range, pieces).await;
+            }
+        }
+        self.directory()?;
+        let options = self.servers.directory_options().await?;
+        self.fetch(options, |options| {
+            if path.contains('*') {
+                return model::select(&self.servers, repository, options);
+            }
+            let name = repository.to_string();
+            Ok(Source::new(&self.servers.buckets()?, &name, options)?)
+        })
+        .await
+    }
+
+    async fn get_prefix(&self, prefix: &ObjectName) -> Result<()> {
+        let name = prefix.to_string();
+        if let Some(proxies) = name::optional_proxies(&self.servers).await {
+            files::check_losses(proxies.owner(name.as_bytes()), name.as_bytes()).await?;
+        }
+        let client = self.servers.buckets()?;
+        let open = |options| Ok(Source::new(&client, &name, options)?);
+        self.fetch(DirectoryOptions::default(), open).await
+    }
+
+    /// Writes the `pieces` of a `range` to the output.
+    async fn save(
+        &self,
+        range: Range<u64>,
+        pieces: impl Stream<Item = Result<Bytes>>,
+    ) -> Result<()> {
+        let size = range.end.saturating_sub(range.start);
+        let progress = Progress::new(format!("get {}", self.key), Some(size), self.quiet);
+        let destination = Destination::open(self.output())?;
+        transfer::receive(pieces, destination.file()?, &destination, &progress).await?;
+        destination.complete()?;
+        progress.finish();
+        Ok(())
+    }
+
+    /// Makes the output a directory with the files of the source that `open` returns.
+    async fn fetch(
+        &self,
+        mut options: DirectoryOptions,
+        open: impl FnOnce(DirectoryOptions) -> Result<Source>,
+    ) -> Result<()> {
+        for pattern in &self.include {
+            options = options.include(pattern);
+        }
+        for pattern in &self.exclude {
+            options = options.exclude(pattern);
+        }
+        let label = format!("get {}", self.key);
+        let progress = Arc::new(Progress::new(label, Some(0), self.quiet));
+        let observed = Arc::downgrade(&progress);
+        let options = options.on_event(move |event| match (observed.upgrade(), event) {
+            (Some(progress), Event::Progress { done, total }) => progress.set(done, total),
+            (Some(progress), Event::Unlisted(error)) => progress.notice(format_args!(
+                "only the files that the save has recorded are fetched: {error}"
+            )),
+            _ => {}
+        });
+        open(options)?.fetch(self.directory()?).await?;
+        if let Some(progress) = Arc::into_inner(progress) {
+            progress.finish();
+        }
+        Ok(())
+    }
+
+    /// Writes each key under `prefix` to a file, beside whatever the directory has.
+    fn get_keys(&self, prefix: &Key) -> Result<()> {
+        let output = self.directory()?;
         let get = async |client: &Client| {
             let files = files::list(&self.servers, client, prefix.as_ref()).await?;
-            download::run(client, &prefix, files, output, self.concurrency, self.quiet).await
+            let is_mark = |key: &Bytes| SAVE_MARKS.iter().any(|it| key.ends_with(it.as_bytes()));
+            if files.keys().any(is_mark) {
+                exit::notice(format_args!(
+                    "{prefix} may have files of several saves: write s3:// before it to get one"
+                ));
+            }
+            download::run(client, prefix, files, output, self.concurrency, self.quiet).await
         };
-        let what = || format!("cannot get {prefix} from {}", self.servers);
-        self.servers
-            .run_parallel(self.concurrency.jobs, get)
-            .with_context(what)
+        self.servers.run_parallel(self.concurrency.jobs, get)
     }
 }
 

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, Subcommand};
+use infinicache_client::Name;
 use infinicache_engine::Error;
 use infinicache_host::{clock, random};
 use infinicache_proxy::is_declared_pin;
@@ -25,7 +26,8 @@ use crate::{
 
 const EXAMPLES: &str = "  \
   infinicache pin ls
-  infinicache pin rm models/llama/";
+  infinicache pin rm models/llama/
+  infinicache pin rm hf://openai-community/gpt2";
 
 /// How often `warm --pin` asks for the leader's progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -52,7 +54,7 @@ enum Action {
     },
     /// Remove pins. Their content stays cached until its space is needed
     Rm {
-        /// A name that `infinicache pin ls` prints
+        /// A name that `infinicache pin ls` prints, or another spelling of it
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
 
@@ -87,18 +89,25 @@ impl PinCommand {
 /// Removes all of `names`, or none.
 fn remove(pins: &mut Vec<Pin>, names: &[String]) -> Result<()> {
     for name in names {
+        let mut named = pins.iter().filter(|pin| is_named(pin, name)).peekable();
         let unknown = || not_found(format!("no pin is called {name:?}: see infinicache pin ls"));
-        let pin = pins
-            .iter()
-            .find(|it| it.name == *name)
-            .ok_or_else(unknown)?;
+        named.peek().ok_or_else(unknown)?;
         ensure!(
-            !is_declared_pin(pin),
+            !named.all(is_declared_pin),
             "{name:?} is declared: remove it from --preload-pinned, or from the Cache's spec.preload"
         );
     }
-    pins.retain(|it| !names.contains(&it.name));
+    pins.retain(|pin| is_declared_pin(pin) || !names.iter().any(|name| is_named(pin, name)));
     Ok(())
+}
+
+/// Returns whether `text` is any spelling of the name of `pin`.
+fn is_named(pin: &Pin, text: &str) -> bool {
+    let meaning = |text: &str| {
+        let name = Name::parse(text).ok()?;
+        Some(name.key().map_or(name, Name::Key))
+    };
+    pin.name == text || meaning(text).is_some_and(|name| Some(name) == meaning(&pin.name))
 }
 
 fn row(pin: &Pin) -> [String; 5] {

@@ -7,30 +7,37 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
-use infinicache_client::Client;
+use infinicache_client::{Client, ErrorKind, Name, ObjectName};
+use infinicache_engine::Error;
 
 use crate::{
-    connect::Servers,
+    connect::{self, Servers},
     directory::{batch::Concurrency, source::SourceTree, upload::DirectoryUpload},
     exit::{self, ExitReason},
     key::Key,
+    name::{self, Naming},
     pipe::FileSnapshot,
     progress::Progress,
-    transfer::{self, UploadOptions},
+    room::Room,
+    store::{self, Store, Upload, UploadOptions},
 };
 
 const EXAMPLES: &str = "  \
-  infinicache put backup ./backup.tar
-  infinicache put model ./model.bin --ttl 10m
-  infinicache put models/bert ./bert --jobs 16
+  infinicache put s3://ckpt/step-1/model.pt ./model.pt
+  infinicache put s3://models/bert ./bert --jobs 16
+  infinicache put backup ./backup.tar --ttl 10m
   tar c photos | infinicache put photos - --nx";
+
+/// The schemes of object stores that can be a bucket's origin, but do not name one.
+const FOREIGN_SCHEMES: [&str; 4] = ["gs://", "az://", "s3a://", "file://"];
 
 #[derive(Args)]
 #[command(after_help = exit::help(EXAMPLES))]
 pub struct Put {
-    /// The key, or the key prefix for a directory
+    /// A key, BUCKET/KEY or s3://BUCKET/KEY; for a directory, the prefix of its files
+    #[arg(value_name = "NAME")]
     key: Key,
 
     /// The file or directory; `-` is standard input
@@ -50,6 +57,9 @@ pub struct Put {
     #[command(flatten)]
     concurrency: Concurrency,
 
+    #[command(flatten)]
+    naming: Naming,
+
     /// Do not show progress
     #[arg(long, short)]
     quiet: bool,
@@ -58,52 +68,176 @@ pub struct Put {
     servers: Servers,
 }
 
+/// What is uploaded.
+enum Input {
+    File(File, Option<FileSnapshot>),
+    Directory(SourceTree),
+}
+
 impl Put {
     pub fn run(self) -> Result<()> {
-        if self.file.as_os_str() != "-" && self.file.is_dir() {
-            return self.put_directory();
-        }
-        ensure!(
-            !self.recursive,
-            "--recursive: {} is not a directory",
-            self.file.display()
-        );
-        let input = || format!("cannot read {}", self.file.display());
-        let (file, snapshot) = open(&self.file).with_context(input)?;
-        let size = snapshot.map(|snapshot| snapshot.length);
-        let put = async |client: &Client| {
-            let progress = Progress::new(format!("put {}", self.key), size, self.quiet);
-            if !transfer::send(client, &self.key, file, snapshot, self.options, &progress).await? {
-                let unmet = if self.options.nx {
-                    ExitReason::KeyExists
-                } else {
-                    ExitReason::KeyMissing
-                };
-                return Err(unmet.into());
+        let input = self.input()?;
+        let (name, transfers) = match input {
+            Input::File(..) => (self.naming.resolve(&self.servers, &self.key)?, 1),
+            Input::Directory(_) => {
+                let prefix = self.key.to_directory_prefix();
+                let name = self.naming.resolve_prefix(&self.servers, &prefix)?;
+                (name, self.concurrency.jobs)
             }
-            progress.finish();
-            Ok(())
         };
-        let what = || format!("cannot put {} to {}", self.key, self.servers);
-        self.servers.run(put).with_context(what)
+        let result = match &name {
+            Name::Object(object) if self.options.ttl.is_none() => {
+                connect::run_unconnected(async || {
+                    self.check_bucket(object).await?;
+                    let room = Room::load_if_possible(&self.servers).await;
+                    self.put_object(object, &room, input).await
+                })
+            }
+            Name::Key(_) | Name::Object(_) => {
+                let put = async |client: &Client| self.put_key(client, &name, input).await;
+                self.servers.run_parallel(transfers, put)
+            }
+            Name::Repository(_) | Name::Image(_) => {
+                let reason =
+                    "a mirror is read-only: put to a bucket, or add --literal for a plain key";
+                return Err(name::unsupported(&name, reason));
+            }
+        };
+        result.with_context(|| format!("cannot put {} to {}", self.key, self.servers))
     }
 
-    fn put_directory(&self) -> Result<()> {
-        let prefix = self.key.to_directory_prefix();
-        let tree = SourceTree::walk(&self.file, !self.no_follow_symlinks);
-        tree.skipped.iter().for_each(exit::notice);
-        let upload = DirectoryUpload {
-            tree: &tree,
-            prefix: &prefix,
-            options: self.options,
-            concurrency: self.concurrency,
-            quiet: self.quiet,
+    fn input(&self) -> Result<Input> {
+        let shown = self.file.display();
+        if self.file.as_os_str() != "-" && self.file.is_dir() {
+            let tree = SourceTree::walk(&self.file, !self.no_follow_symlinks);
+            tree.skipped.iter().for_each(exit::notice);
+            return Ok(Input::Directory(tree));
+        }
+        ensure!(!self.recursive, "--recursive: {shown} is not a directory");
+        let (file, snapshot) = open(&self.file).with_context(|| format!("cannot read {shown}"))?;
+        Ok(Input::File(file, snapshot))
+    }
+
+    /// Fails before anything is read if the cache lacks the bucket.
+    async fn check_bucket(&self, object: &ObjectName) -> Result<()> {
+        let bucket = &object.bucket;
+        let summary = format!(
+            "the cache has no bucket {bucket:?} that you may use: start it with --bucket {bucket}, \
+             or add --literal for a plain key"
+        );
+        ensure!(
+            name::has_bucket(&self.servers, bucket).await?,
+            ExitReason::Incomplete { summary, status: 3 }
+        );
+        Ok(())
+    }
+
+    /// Stores values, unless the key belongs to a bucket with an origin.
+    async fn put_key(&self, client: &Client, name: &Name, input: Input) -> Result<()> {
+        let mut key = Key::from_bytes(name.key().unwrap_or_default());
+        if let Name::Object(object) = name {
+            self.check_bucket(object).await?;
+            key = self.key_in_bucket(object, &input)?;
+        }
+        let text = key.to_text();
+        if FOREIGN_SCHEMES.iter().any(|it| text.starts_with(it)) && !self.naming.is_literal() {
+            exit::notice(format_args!(
+                "{key} is stored as a plain key; a bucket of the cache is s3://BUCKET"
+            ));
+        }
+        let room = Room::load(&self.servers, client.proxies()).await;
+        if let Some(object) = name.object()
+            && text.contains('/')
+            && room.origins().has_origin(key.as_ref())
+        {
+            let reason = if self.options.ttl.is_some() {
+                "--ttl does not apply to an origin's objects"
+            } else if name::has_bucket(&self.servers, &object.bucket).await? {
+                return self.put_object(&object, &room, input).await;
+            } else {
+                "only a --bucket with write=through or write=back can write to it"
+            };
+            bail!(Error::Refused(format!(
+                "the key belongs to an origin, and {reason}"
+            )));
+        }
+        if let Input::Directory(tree) = &input {
+            self.check_room(&room, &key, tree)?;
+        }
+        self.upload(Store::Values(client), &key, input, &room).await
+    }
+
+    async fn put_object(&self, object: &ObjectName, room: &Room, input: Input) -> Result<()> {
+        let key = self.key_in_bucket(object, &input)?;
+        let may_be_evicted = !room.origins().has_origin(key.as_ref());
+        match &input {
+            // The gateway learns the size part by part, and would evict everything else first.
+            Input::File(_, Some(snapshot)) if may_be_evicted => {
+                room.check(Some(key.as_ref()), snapshot.length)?;
+            }
+            Input::Directory(tree) if may_be_evicted => self.check_room(room, &key, tree)?,
+            _ => {}
+        }
+        let client = self.servers.buckets()?;
+        self.upload(Store::Buckets(&client), &key, input, room)
+            .await
+    }
+
+    /// Returns `BUCKET/KEY`. As with `cp`, a file keeps its name in a directory.
+    fn key_in_bucket(&self, object: &ObjectName, input: &Input) -> Result<Key> {
+        let mut key = object.to_string().into_bytes();
+        if matches!(input, Input::File(..)) && key.ends_with(b"/") {
+            let name = self.file.file_name().filter(|name| *name != "-");
+            let missing = || ExitReason::Invalid("standard input requires a whole key".into());
+            key.extend(name.ok_or_else(missing)?.as_encoded_bytes());
+        }
+        Ok(Key::from_bytes(key))
+    }
+
+    /// Fails if the last files of `tree` would evict its first.
+    fn check_room(&self, room: &Room, prefix: &Key, tree: &SourceTree) -> Result<()> {
+        // With these, the cache need not hold all files at once.
+        if self.options.xx || self.options.ttl.is_some() {
+            return Ok(());
+        }
+        let size = tree.files.iter().map(|file| file.size).sum();
+        room.check_files(Some(prefix.as_ref()), size)
+    }
+
+    async fn upload(&self, store: Store<'_>, key: &Key, input: Input, room: &Room) -> Result<()> {
+        let (file, snapshot) = match input {
+            Input::File(file, snapshot) => (file, snapshot),
+            Input::Directory(tree) => {
+                let upload = DirectoryUpload {
+                    tree: &tree,
+                    prefix: key,
+                    options: self.options,
+                    concurrency: self.concurrency,
+                    may_be_evicted: !room.origins().has_origin(key.as_ref()),
+                    quiet: self.quiet,
+                };
+                return upload.run(store).await;
+            }
         };
-        let put = async |client: &Client| upload.run(client).await;
-        let what = || format!("cannot put {prefix} to {}", self.servers);
-        self.servers
-            .run_parallel(self.concurrency.jobs, put)
-            .with_context(what)
+        let size = snapshot.map(|snapshot| snapshot.length);
+        let progress = Progress::new(format!("put {key}"), size, self.quiet);
+        let upload = Upload {
+            key,
+            file,
+            snapshot,
+            options: self.options,
+            is_unordered: false,
+        };
+        match store.send(upload, &progress).await {
+            Ok(true) => progress.finish(),
+            Ok(false) if self.options.nx => bail!(ExitReason::KeyExists),
+            Ok(false) => bail!(ExitReason::KeyMissing),
+            Err(error) if store::kind_of(&error) == Some(ErrorKind::NoRoom) => {
+                return Err(room.explain(key.as_ref(), size.unwrap_or(progress.position())));
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
     }
 }
 

@@ -8,7 +8,8 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use clap::Args;
 use futures_util::{StreamExt, stream};
-use infinicache_client::Client;
+use infinicache_client::{Bucket, BucketClient, Client, ListOptions, Name, ObjectInfo};
+use infinicache_engine::Error;
 use infinicache_mirror::warm::Artifact;
 use infinicache_remote::{LeaderClient, ProxySet};
 use infinicache_wire::pages::PAGE_BYTES;
@@ -22,12 +23,15 @@ use crate::{
     exit::{self, ExitReason},
     human,
     key::Key,
+    name,
+    origins::Origins,
     progress::Progress,
+    room::Room,
 };
 
 const EXAMPLES: &str = "  \
   infinicache warm models/llama/
-  infinicache warm --pin models/llama/
+  infinicache warm --pin s3://models/llama/
   infinicache warm web/config.json web/model.safetensors
   infinicache warm --pin 'hf://openai-community/gpt2/*.safetensors'
   infinicache warm hf://openai-community/gpt2 oci://docker.io/library/redis:8";
@@ -35,13 +39,16 @@ const EXAMPLES: &str = "  \
 /// How often the progress of an object is requested. The leader's timeouts bound its fetches.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+const NO_ORIGIN: &str = "no policy gives this prefix an origin; for a bucket, write NAME/ or NAME/PREFIX, \
+    and for a hub's model, hf://OWNER/NAME";
+
 #[derive(Args)]
 #[command(
     after_help = exit::help(EXAMPLES),
     mut_arg("jobs", |jobs| jobs.help("Number of objects to fetch in parallel")),
 )]
 pub struct Warm {
-    /// The start of the keys to fetch; for a web server, a complete key. Or hf://[datasets/]OWNER/NAME[@REVISION][/PATH], or oci://REGISTRY/NAME[:TAG|@DIGEST]
+    /// BUCKET/PREFIX or s3://BUCKET/PREFIX; for a web server, a complete key. Or hf://[datasets/]OWNER/NAME[@REVISION][/PATH], or oci://REGISTRY/NAME[:TAG|@DIGEST]
     #[arg(required = true, value_name = "PREFIX")]
     prefixes: Vec<Key>,
 
@@ -68,6 +75,12 @@ type Objects = BTreeMap<Vec<u8>, Option<u64>>;
 
 impl Warm {
     pub fn run(mut self) -> Result<()> {
+        for prefix in &mut self.prefixes {
+            // A key that has an origin is never a URL, and `Artifact` accepts more spellings.
+            if !Artifact::has_scheme(&prefix.to_text()) {
+                *prefix = Key::from_bytes(name::parse(prefix)?.key().unwrap_or_default());
+            }
+        }
         let count = if self.pin { self.pin()? } else { self.warm()? };
         if self.quiet {
             return Ok(());
@@ -126,29 +139,67 @@ impl Warm {
         if !artifacts.is_empty() {
             connect::run_unconnected(async || {
                 let mirror_url = self.servers.mirror_url().await?;
+                let room = match self.servers.behind_mirror(&mirror_url) {
+                    Some(servers) => Room::load_if_possible(&servers).await,
+                    None => Room::default(),
+                };
                 count = self
                     .mirrored
-                    .warm(&mirror_url, &artifacts, self.concurrency, self.quiet)
+                    .warm(&mirror_url, &room, &artifacts, self.concurrency, self.quiet)
                     .await?;
                 Ok(())
             })?;
         }
-        if !self.prefixes.is_empty() {
-            count += self.warm_prefixes()?;
+        if self.prefixes.is_empty() {
+            Ok(count)
+        } else if name::has_only_access_key(&self.servers)? {
+            Ok(count + self.warm_buckets()?)
+        } else {
+            Ok(count + self.warm_prefixes()?)
         }
-        Ok(count)
+    }
+
+    /// Like [`Self::warm_prefixes`], through the gateway.
+    fn warm_buckets(&self) -> Result<usize> {
+        let mut objects = Vec::new();
+        self.servers.run_buckets(async |client| {
+            for prefix in &self.prefixes {
+                let what = || format!("cannot warm {prefix} in {}", self.servers);
+                objects.extend(list_bucket(client, prefix).await.with_context(what)?);
+            }
+            let size = objects.iter().map(|(_, object)| object.size).sum();
+            let progress = Progress::new("warm".into(), Some(size), self.quiet);
+            let fetches = objects.iter().map(async |(bucket, object)| {
+                let what = || format!("cannot warm {:?}", object.key);
+                bucket.warm(&object.key).await.with_context(what)?;
+                progress.advance(object.size as usize);
+                Ok(())
+            });
+            Batch::new(objects.len(), &progress)
+                .run(self.concurrency, fetches)
+                .await?;
+            progress.finish();
+            Ok(())
+        })?;
+        Ok(objects.len())
     }
 
     /// Returns the number of objects.
     fn warm_prefixes(&self) -> Result<usize> {
         let mut objects = Objects::new();
         self.servers.inspect(async |proxies| {
+            let room = Room::load(&self.servers, proxies).await;
+            let origins = Origins::load(&self.servers, proxies).await?;
             for prefix in &self.prefixes {
                 let what = || format!("cannot warm {prefix} in {}", self.servers);
-                let listing = with_retries(async || list(proxies, prefix).await);
-                objects.extend(listing.await.with_context(what)?);
+                let listing = with_retries(async || list(proxies, &origins, prefix).await);
+                let listed = listing.await.with_context(what)?;
+                room.check_files(Some(prefix.as_ref()), listed.values().flatten().sum())
+                    .with_context(what)?;
+                objects.extend(listed);
             }
-            Ok(())
+            room.check_files(None, objects.values().flatten().sum())
+                .context("cannot warm all of that")
         })?;
         let count = objects.len();
         let progress = Progress::new("warm".into(), objects.values().copied().sum(), self.quiet);
@@ -221,8 +272,29 @@ async fn warm_in_cache(leader: &LeaderClient, key: &Bytes, size: u64, progress: 
     cached
 }
 
-async fn list(proxies: &ProxySet, prefix: &Key) -> Result<Objects> {
+async fn list_bucket(client: &BucketClient, prefix: &Key) -> Result<Vec<(Bucket, ObjectInfo)>> {
+    let name = Name::Key(prefix.as_ref().to_vec()).object();
+    let name = name.ok_or_else(|| Error::Refused(NO_ORIGIN.into()))?;
+    let bucket = client.bucket(name.bucket);
+    let mut options = ListOptions::default().prefix(name.key);
+    let mut objects = Vec::new();
+    loop {
+        let page = bucket.list(&options).await?;
+        objects.extend(page.objects.into_iter().map(|it| (bucket.clone(), it)));
+        let Some(token) = page.next_token else {
+            ensure!(!objects.is_empty(), ExitReason::NoSuchKey);
+            return Ok(objects);
+        };
+        options = options.token(token);
+    }
+}
+
+async fn list(proxies: &ProxySet, origins: &Origins, prefix: &Key) -> Result<Objects> {
     let prefix: &[u8] = prefix.as_ref();
+    ensure!(
+        origins.has_origin(prefix) || !origins.is_known(),
+        Error::Refused(NO_ORIGIN.into())
+    );
     let Some(listed) = proxies.owner(prefix).control().list_origin(prefix).await? else {
         return Ok([(prefix.to_vec(), None)].into());
     };

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
+use futures_util::TryStreamExt;
 use infinicache_client::Client;
 
 use super::{
@@ -45,7 +46,7 @@ pub async fn run(
             !is_parent(key, &keys),
             "other keys need a directory of this name"
         );
-        let download = client.open(key).await?;
+        let download = client.open(key).await?.err_into();
         let partial = target.create(path)?;
         transfer::receive(download, partial.file()?, escape(relative), &progress).await?;
         partial.complete()

@@ -9,7 +9,7 @@ use infinicache_engine::Error;
 use infinicache_remote::{LeaderClient, ProxySet};
 use infinicache_wire::{
     give_up::WriteState,
-    listing::ListRequest,
+    listing::{ListEntry, ListRequest},
     write_back::{BacklogReply, BacklogRequest},
 };
 
@@ -38,15 +38,28 @@ pub async fn list(servers: &Servers, client: &Client, prefix: &[u8]) -> Result<F
     let mut files = look_up_values(&proxies, &keys).await?;
     for part in origins.within(prefix) {
         let what = || format!("cannot list the origin of {}", Key::from_bytes(part));
-        let objects = list_origin(proxies.owner(part), &origins, part).await;
-        files.extend(objects.with_context(what)?);
+        let leader = proxies.owner(part);
+        let objects = list_origin(leader, &origins, part)
+            .await
+            .with_context(what)?;
+        files.extend(objects.into_iter().map(|it| (it.key, Some(it.size))));
+        check_losses(leader, part).await.with_context(what)?;
     }
     // S3 tools mark a directory with an empty value whose key ends in a slash.
     files.retain(|key, size| *size != Some(0) || !key.ends_with(b"/"));
     Ok(files)
 }
 
-async fn list_origin(leader: &LeaderClient, origins: &Origins, prefix: &[u8]) -> Result<Files> {
+/// Returns the objects that the origin of `prefix` has, or will have after its unflushed writes.
+///
+/// # Errors
+///
+/// If the origin has no listing or fails, or the user may not list it.
+pub async fn list_origin(
+    leader: &LeaderClient,
+    origins: &Origins,
+    prefix: &[u8],
+) -> Result<Vec<ListEntry>> {
     let policy = origins.policy_of(prefix);
     ensure!(
         policy.1 == Source::Store,
@@ -56,18 +69,17 @@ async fn list_origin(leader: &LeaderClient, origins: &Origins, prefix: &[u8]) ->
         prefix: Bytes::copy_from_slice(prefix),
         ..ListRequest::default()
     };
-    let mut files = Files::new();
+    let mut files = Vec::new();
     loop {
         let page = with_retries(async || Ok(leader.list_keys(&request).await?)).await?;
         for entry in page.entries {
             // The policy of a longer prefix hides this origin's objects.
             if origins.policy_of(&entry.key) == policy {
-                files.insert(entry.key, Some(entry.size));
+                files.push(entry);
             }
         }
         request.after = page.next;
         if request.after.is_none() {
-            with_retries(async || check_losses(leader, &request.prefix).await).await?;
             return Ok(files);
         }
     }
@@ -107,17 +119,26 @@ async fn look_up_values(proxies: &ProxySet, keys: &[Bytes]) -> Result<Files> {
     Ok(files)
 }
 
-/// Fails if a write under `prefix` is lost and not replaced, because a listing omits its key.
-async fn check_losses(leader: &LeaderClient, prefix: &Bytes) -> Result<()> {
+/// Looks for the writes under `prefix` that are lost and not replaced, because a listing omits their keys.
+///
+/// # Errors
+///
+/// If there is one, or the cache does not respond.
+pub async fn check_losses(leader: &LeaderClient, prefix: &[u8]) -> Result<()> {
+    let prefix = &Bytes::copy_from_slice(prefix);
     let mut lost = BTreeSet::new();
     let mut after = 0;
     loop {
-        let writes = match leader.backlog(prefix, BacklogRequest::List(after)).await {
-            Ok(BacklogReply::Writes(writes)) if !writes.is_empty() => writes,
+        let list = async || match leader.backlog(prefix, BacklogRequest::List(after)).await {
+            Ok(BacklogReply::Writes(writes)) => Ok(writes),
             // An earlier release has no such list, and a user who only reads may not get it.
-            Ok(_) | Err(Error::Refused(_)) => break,
-            Err(error) => return Err(error.into()),
+            Ok(_) | Err(Error::Refused(_)) => Ok(Vec::new()),
+            Err(error) => Err(error.into()),
         };
+        let writes = with_retries(list).await?;
+        if writes.is_empty() {
+            break;
+        }
         for write in writes {
             after = write.sequence;
             if write.state == WriteState::Lost {

@@ -7,7 +7,7 @@
 use std::{
     fs::{self, File},
     io,
-    os::fd::OwnedFd,
+    os::{fd::OwnedFd, unix::fs::fchown},
     path::Path,
 };
 
@@ -103,9 +103,9 @@ pub struct PartialFile {
 
 impl PartialFile {
     fn create(parent: OwnedFd, name: &[u8]) -> Result<Self> {
-        let permissions = match statat(&parent, name, AtFlags::SYMLINK_NOFOLLOW) {
+        let replaced = match statat(&parent, name, AtFlags::SYMLINK_NOFOLLOW) {
             Ok(old) => match FileType::from_raw_mode(old.st_mode) {
-                FileType::RegularFile => Some(Mode::from_raw_mode(old.st_mode & 0o777)),
+                FileType::RegularFile => Some(old),
                 // The rename replaces the link itself and leaves its target alone.
                 FileType::Symlink => None,
                 FileType::Directory => bail!("it is a directory"),
@@ -114,10 +114,15 @@ impl PartialFile {
             Err(Errno::NOENT) => None,
             Err(error) => return Err(error.into()),
         };
+        let permissions = replaced.map(|old| Mode::from_raw_mode(old.st_mode & 0o777));
         let temporary = temporary_name()?;
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         let mode = permissions.unwrap_or(Mode::from_raw_mode(0o666));
         let file = File::from(openat(&parent, &temporary, flags, mode)?);
+        if let Some(old) = replaced {
+            // Only root may give a file away.
+            let _ = fchown(&file, Some(old.st_uid), Some(old.st_gid));
+        }
         if let Some(permissions) = permissions {
             // Undoes the umask. Not every file system has permissions.
             let _ = fchmod(&file, permissions);

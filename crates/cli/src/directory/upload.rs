@@ -1,9 +1,8 @@
 //! Stores each file of a directory under its own key.
 
-use std::{cell::Cell, os::unix::ffi::OsStrExt, time::Instant};
+use std::{cell::Cell, mem, os::unix::ffi::OsStrExt, time::Instant};
 
 use anyhow::{Context, Result};
-use infinicache_client::{Client, ErrorKind};
 
 use super::{
     batch::{Batch, Concurrency, with_retries},
@@ -13,11 +12,16 @@ use crate::{
     exit::{self, ExitReason},
     human,
     key::Key,
-    listing::BATCH,
     pipe::FileSnapshot,
     progress::Progress,
-    transfer::{self, UploadOptions},
+    store::{Store, Upload, UploadOptions},
 };
+
+/// The ends of the names by which a reader takes a model or a checkpoint for complete, in the order of their upload.
+const COMMIT_FILES: [&[&str]; 2] = [
+    &["model.safetensors", ".index.json", ".metadata"],
+    &[".manifest.json"],
+];
 
 /// The upload of a directory.
 #[derive(Debug)]
@@ -30,6 +34,8 @@ pub struct DirectoryUpload<'a> {
     pub options: UploadOptions,
     /// The number of concurrent uploads.
     pub concurrency: Concurrency,
+    /// True if the files can be evicted, because they have no origin.
+    pub may_be_evicted: bool,
     /// True to print only failures.
     pub quiet: bool,
 }
@@ -40,7 +46,7 @@ impl DirectoryUpload<'_> {
     /// # Errors
     ///
     /// [`ExitReason::Incomplete`] if a file failed, or was evicted before the last one was stored.
-    pub async fn run(&self, client: &Client) -> Result<()> {
+    pub async fn run(&self, store: Store<'_>) -> Result<()> {
         let SourceTree { files, errors, .. } = self.tree;
         if files.is_empty() && errors.is_empty() {
             exit::notice("the directory has no files to upload");
@@ -48,15 +54,25 @@ impl DirectoryUpload<'_> {
         let size = files.iter().map(|file| file.size).sum();
         let progress = Progress::new(format!("put {}", self.prefix), Some(size), self.quiet);
         let (started, skipped) = (Instant::now(), Cell::new(0));
-        let mut batch = Batch::new(files.len() + errors.len(), &progress);
-        errors.iter().for_each(|error| batch.fail(error));
-        let uploads = files.iter().map(async |file| {
-            let stored = with_retries(async || self.store(client, file, &progress).await).await;
-            let stored = stored.with_context(|| format!("cannot put {}", self.key(file)))?;
-            skipped.set(skipped.get() + usize::from(!stored));
-            Ok(())
-        });
-        batch.run(self.concurrency, uploads).await?;
+        let mut errors = &errors[..];
+        for stage in 0..=COMMIT_FILES.len() {
+            let files = Vec::from_iter(files.iter().filter(|file| stage_of(store, file) == stage));
+            if files.is_empty() && errors.is_empty() {
+                continue;
+            }
+            let mut batch = Batch::new(files.len() + errors.len(), &progress);
+            mem::take(&mut errors)
+                .iter()
+                .for_each(|error| batch.fail(error));
+            let uploads = files.into_iter().map(async |file| {
+                let stored = with_retries(async || self.store(store, file, &progress).await).await;
+                let stored = stored.with_context(|| format!("cannot put {}", self.key(file)))?;
+                skipped.set(skipped.get() + usize::from(!stored));
+                Ok(())
+            });
+            batch.run(self.concurrency, uploads).await?;
+        }
+        progress.set_files(files.len(), files.len());
 
         let (skipped, UploadOptions { ttl, xx, .. }) = (skipped.get(), self.options);
         if skipped > 0 && !self.quiet {
@@ -66,7 +82,9 @@ impl DirectoryUpload<'_> {
         }
         // In a directory larger than the cache, later files evict earlier ones and no put fails.
         let never_stored = if xx { skipped } else { 0 };
-        let missing = with_retries(async || self.count_missing(client).await)
+        let evictable = if self.may_be_evicted { &files[..] } else { &[] };
+        let keys = Vec::from_iter(evictable.iter().map(|file| self.key(file)));
+        let missing = with_retries(async || store.count_missing(&keys).await)
             .await?
             .saturating_sub(never_stored);
         if missing > 0 && ttl.is_none_or(|ttl| started.elapsed() < ttl) {
@@ -83,30 +101,41 @@ impl DirectoryUpload<'_> {
     }
 
     /// Uploads one file. Returns `false` if its condition did not hold.
-    async fn store(&self, client: &Client, file: &SourceFile, progress: &Progress) -> Result<bool> {
+    async fn store(
+        &self,
+        store: Store<'_>,
+        file: &SourceFile,
+        progress: &Progress,
+    ) -> Result<bool> {
         let (key, UploadOptions { nx, xx, .. }) = (self.key(file), self.options);
         // The put checks the condition too, but only after sending the whole file.
-        if (nx || xx) && client.exists(&key).await? == nx {
+        if (nx || xx) && store.exists(&key).await? == nx {
             progress.exclude(file.size);
             return Ok(false);
         }
-        let file = source::open(&self.tree.root.join(&file.relative))?;
-        let snapshot = FileSnapshot::of(&file)?;
-        transfer::send(client, &key, file, snapshot, self.options, progress).await
-    }
-
-    async fn count_missing(&self, client: &Client) -> Result<usize> {
-        let mut missing = 0;
-        for files in self.tree.files.chunks(BATCH) {
-            let keys = files.iter().map(|file| self.key(file));
-            let found = client.stat_many(keys).await?;
-            let errors = found.into_iter().filter_map(Result::err);
-            missing += errors.filter(|it| it.kind() == ErrorKind::NotFound).count();
-        }
-        Ok(missing)
+        let opened = source::open(&self.tree.root.join(&file.relative))?;
+        let upload = Upload {
+            key: &key,
+            snapshot: FileSnapshot::of(&opened)?,
+            file: opened,
+            options: self.options,
+            is_unordered: stage_of(store, file) == 0,
+        };
+        store.send(upload, progress).await
     }
 
     fn key(&self, file: &SourceFile) -> Key {
         Key::from_bytes([self.prefix.as_ref(), file.relative.as_os_str().as_bytes()].concat())
     }
+}
+
+/// Returns when `file` is uploaded. A stage begins only after all earlier files are stored, and a write-back bucket
+/// keeps that order, so that its origin never has an index without the shards.
+fn stage_of(store: Store<'_>, file: &SourceFile) -> usize {
+    if matches!(store, Store::Values(_)) {
+        return 0;
+    }
+    let name = file.relative.as_os_str().as_bytes();
+    let has_end = |ends: &&[&str]| ends.iter().any(|end| name.ends_with(end.as_bytes()));
+    COMMIT_FILES.iter().position(has_end).map_or(0, |at| at + 1)
 }

@@ -198,6 +198,18 @@ async fn put_continues_after_the_proxy_is_killed() {
 }
 
 #[tokio::test]
+async fn get_appends_to_a_redirected_standard_output() {
+    let cache = Cache::new("redirected").await;
+    cache.set(&[("key", "value")]).await;
+    cache.write("log", b"before ");
+    let path = cache.directory.join("log");
+    let log = fs::OpenOptions::new().append(true).open(path).unwrap();
+    let get = cache.command("get key /dev/stdout").stdout(log).spawn();
+    assert_eq!(status_of(get.unwrap()).await, Some(0));
+    assert_eq!(cache.read("log"), b"before value");
+}
+
+#[tokio::test]
 async fn put_fails_if_directory_evicts_itself() {
     let directory = crate::scratch("directory-evicted");
     fs::write(directory.join("policies"), "t/* quota=10KiB\n").unwrap();
@@ -206,5 +218,9 @@ async fn put_fails_if_directory_evicts_itself() {
         cache.write(&format!("tree/{number}"), &[0; 4096]);
     }
     let stderr = cache.fails("put t tree --jobs 1", 5).await;
+    assert!(stderr.contains("but its quota is 10"), "{stderr}");
+    assert!(cache.keys("ls").await.is_empty());
+    // Files that expire need not fit together, so only the result shows it.
+    let stderr = cache.fails("put t tree --jobs 1 --ttl 1h", 5).await;
     assert!(stderr.contains("of 6 files were evicted"), "{stderr}");
 }

@@ -47,8 +47,16 @@ async fn directory_with_origins_is_downloaded_completely_or_fails() {
         names(&cache.directory.join("copy")),
         ["m/cached", "m/cold", "m/in/a", "m/own/b", "plain"]
     );
-    for line in ["ls all/m/", "del --prefix all/m/"] {
+    assert_eq!(
+        cache.keys("ls all/m/").await,
+        ["cached", "cold", "in/a", "own/b"].map(|name| format!("all/m/{name}"))
+    );
+    assert_eq!(cache.keys("ls all/m/g --cached").await, ["all/m/gone"]);
+    for line in ["ls all/ --db 1", "del all/m/cold", "del --prefix all/m/"] {
         let stderr = String::from_utf8(cache.run(line).await.stderr).unwrap();
         assert!(stderr.contains("has an origin: only"), "{line}: {stderr}");
     }
+    assert_eq!(cache.read("outer/cold"), b"pw");
+    let stderr = cache.fails("put all/m/cold pw", 5).await;
+    assert!(stderr.contains("write=through"), "{stderr}");
 }

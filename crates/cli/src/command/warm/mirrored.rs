@@ -14,6 +14,7 @@ use crate::{
     directory::batch::{Batch, Concurrency, with_retries},
     exit::ExitReason,
     progress::Progress,
+    room::Room,
 };
 
 /// The flags for models, data sets and images.
@@ -29,6 +30,7 @@ impl Mirrored {
     pub(super) async fn warm(
         &self,
         mirror_url: &str,
+        room: &Room,
         artifacts: &[Artifact],
         concurrency: Concurrency,
         is_quiet: bool,
@@ -46,6 +48,17 @@ impl Mirrored {
             items.extend(listed.map_err(with_status).with_context(what)?);
         }
         let size = items.iter().map(|it| it.size).fold(0, u64::saturating_add);
+        let what = || match artifacts {
+            [artifact] => format!("cannot warm {artifact}"),
+            _ => "cannot warm all of that".to_owned(),
+        };
+        // A GGUF file is listed a second time, as a blob with the same content.
+        let has_blobs_twice = items.iter().any(|it| it.name.contains(".gguf"));
+        let distinct = items
+            .iter()
+            .filter(|it| !(has_blobs_twice && it.name.starts_with("sha256:")));
+        let least = distinct.map(|it| it.size).fold(0, u64::saturating_add);
+        room.check_files(None, least).with_context(what)?;
         let progress = Progress::new("warm".into(), Some(size), is_quiet);
         let fetches = items.iter().map(async |item| {
             let shown = Cell::new(0_usize);
@@ -121,7 +134,12 @@ fn with_status(error: WarmError) -> anyhow::Error {
     let summary = format!("{:#}", anyhow::Error::new(error));
     match code {
         404 => ExitReason::Incomplete { summary, status: 3 }.into(),
-        401 | 403 => Error::Refused(summary).into(),
+        401 => Error::Refused(format!(
+            "{summary}; a gated or private model requires your HF_TOKEN, and a private image \
+             INFINICACHE_REGISTRY_AUTH"
+        ))
+        .into(),
+        403 => Error::Refused(summary).into(),
         429 | 502..=504 => Error::Unreachable(summary).into(),
         _ => anyhow::Error::msg(summary),
     }

@@ -1,0 +1,48 @@
+//! Finds the files that an `hf://` name stands for.
+
+use anyhow::Result;
+use infinicache_client::{
+    Repository,
+    directory::{DirectoryOptions, FileEntry, Source},
+};
+
+use crate::connect::Servers;
+
+/// Returns the whole repository, with `options` narrowed to the file, directory or pattern that its path names.
+///
+/// This needs only the listing that `warm` has left in the mirror, and so works while the hub is down.
+///
+/// # Errors
+///
+/// If the mirror's URL or the token is invalid.
+pub fn select(
+    servers: &Servers,
+    repository: &Repository,
+    mut options: DirectoryOptions,
+) -> Result<Source> {
+    if !repository.path.is_empty() {
+        // As for `warm`, only `*` is special.
+        let pattern = repository.path.replace('[', "[[]").replace('?', "[?]");
+        options = options.include(&pattern).include(&format!("{pattern}/"));
+    }
+    let root = url_of(repository, "");
+    Ok(Source::new(&servers.buckets()?, &root, options)?)
+}
+
+/// Returns the files that `repository` names, and the source from which they can be read.
+///
+/// # Errors
+///
+/// If the cache has no mirror, the caller has no access, or there is no such file.
+pub async fn list(servers: &Servers, repository: &Repository) -> Result<(Source, Vec<FileEntry>)> {
+    let source = select(servers, repository, servers.directory_options().await?)?;
+    let files = source.resolve().await?.files;
+    Ok((source, files))
+}
+
+/// Returns the name of another path in the same revision.
+pub fn url_of(repository: &Repository, path: &str) -> String {
+    let mut other = repository.clone();
+    path.clone_into(&mut other.path);
+    other.to_string()
+}

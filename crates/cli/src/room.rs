@@ -1,0 +1,113 @@
+//! Compares the size of an upload or a model with what the cache can hold.
+
+use anyhow::{Result, bail};
+use infinicache_daemon::ByteSize;
+use infinicache_engine::Error;
+use infinicache_remote::ProxySet;
+use infinicache_tiers::kept::capacity_advice;
+
+use crate::{connect::Servers, human, name, origins::Origins};
+
+/// The limits on what one cache holds. It has none if they are unknown.
+#[derive(Debug, Default)]
+pub struct Room {
+    /// The bytes that fit once the pool has grown to its maximum.
+    pool: Option<u64>,
+    /// True if several files can exceed these limits together, because of a backing store or further caches.
+    may_overflow: bool,
+    origins: Origins,
+}
+
+impl Room {
+    /// Asks the cache, which answers only users with `INFO`.
+    pub async fn load(servers: &Servers, proxies: &ProxySet) -> Self {
+        match proxies.info("tiers").await.as_deref() {
+            Ok([(_, info)]) => Self::parse(info, servers.first_database()),
+            // Keys that are sharded have the room of several caches.
+            Ok([(_, info), ..]) => Self {
+                may_overflow: true,
+                pool: None,
+                ..Self::parse(info, servers.first_database())
+            },
+            _ => Self::default(),
+        }
+    }
+
+    /// Like [`Self::load`], for a command that can do without the Redis port.
+    pub async fn load_if_possible(servers: &Servers) -> Self {
+        match name::optional_proxies(servers).await {
+            Some(proxies) => Self::load(servers, &proxies).await,
+            None => Self::default(),
+        }
+    }
+
+    /// Returns the policies, which come with the limits.
+    pub fn origins(&self) -> &Origins {
+        &self.origins
+    }
+
+    fn parse(info: &str, database: u32) -> Self {
+        let field = |name| info.lines().find_map(|line| line.strip_prefix(name));
+        let pool = field("max_content_bytes:").and_then(|bytes| bytes.parse().ok());
+        Self {
+            // A pool that has not found its nodes yet reports 0.
+            pool: pool.filter(|bytes| *bytes > 0),
+            may_overflow: field("store_enabled:") == Some("1"),
+            origins: Origins::parse(info, database),
+        }
+    }
+
+    /// Checks that `size` bytes fit in the pool, and in the quota of `key` if there is one.
+    ///
+    /// # Errors
+    ///
+    /// If they do not, with both sizes.
+    pub fn check(&self, key: Option<&[u8]>, size: u64) -> Result<()> {
+        let quota = key.and_then(|key| self.origins.quota_of(key));
+        let limit = match (quota, self.pool) {
+            (Some(ByteSize(quota)), _) if size > quota => {
+                format!("its quota is {}: raise quota=", human::bytes(quota))
+            }
+            (_, Some(pool)) if size > pool => format!(
+                "the cache holds at most {}: {}",
+                human::bytes(pool),
+                capacity_advice(size)
+            ),
+            _ => return Ok(()),
+        };
+        bail!(Error::OutOfMemory(format!(
+            "it has {}, but {limit}",
+            human::bytes(size)
+        )))
+    }
+
+    /// Like [`Self::check`] for several files, which a backing store lets the pool hold in turn.
+    ///
+    /// # Errors
+    ///
+    /// If they do not fit, with both sizes.
+    pub fn check_files(&self, prefix: Option<&[u8]>, size: u64) -> Result<()> {
+        if self.may_overflow {
+            return Ok(());
+        }
+        self.check(prefix, size)
+    }
+
+    /// Returns the error for a value that was refused for lack of room, and has at least `size` bytes.
+    pub fn explain(&self, key: &[u8], size: u64) -> anyhow::Error {
+        if let Err(error) = self.check(Some(key), size) {
+            return error;
+        }
+        let limit = self.origins.quota_of(key).map(|quota| quota.0);
+        let limit = match limit.into_iter().chain(self.pool).min() {
+            Some(limit) => format!("at most {}", human::bytes(limit)),
+            None => "too little".to_owned(),
+        };
+        let size = human::bytes(size);
+        Error::OutOfMemory(format!(
+            "no room for {size}: the cache or its quota holds {limit}, less pins, unflushed writes and \
+             evict=never; see infinicache cached"
+        ))
+        .into()
+    }
+}

@@ -1,0 +1,197 @@
+//! The two ways in which a file is uploaded: as a value, or through a bucket's gateway.
+
+use std::{fs::File, time::Duration};
+
+use anyhow::{Context, Result, bail};
+use clap::Args;
+use infinicache_client::{
+    Bucket, BucketClient, Client, Error, ErrorKind, Name, ObjectOptions, PutOptions,
+};
+
+use crate::{
+    connect::positive_duration,
+    key::Key,
+    listing::BATCH,
+    pipe::{FileReader, FileSnapshot},
+    progress::Progress,
+};
+
+/// The expiry and the condition of an upload.
+#[derive(Args, Clone, Copy, Debug)]
+pub struct UploadOptions {
+    /// Time to live, such as 90s, 10m or 2h; no expiry by default
+    #[arg(long, value_name = "TIME", value_parser = positive_duration)]
+    pub ttl: Option<Duration>,
+
+    /// Store only if the key does not exist; in a directory, skip the files that do
+    #[arg(long, conflicts_with = "xx")]
+    pub nx: bool,
+
+    /// Store only if the key exists; in a directory, skip the files that do not
+    #[arg(long)]
+    pub xx: bool,
+}
+
+impl UploadOptions {
+    fn for_client(self, size: Option<u64>) -> PutOptions {
+        let mut options = PutOptions::default();
+        if let Some(size) = size {
+            options = options.size(size);
+        }
+        if let Some(ttl) = self.ttl {
+            options = options.ttl(ttl);
+        }
+        match (self.nx, self.xx) {
+            (true, _) => options.if_absent(),
+            (_, true) => options.if_present(),
+            _ => options,
+        }
+    }
+}
+
+/// One file to upload.
+#[derive(Debug)]
+pub struct Upload<'a> {
+    /// The key, which for a bucket is `BUCKET/KEY`.
+    pub key: &'a Key,
+    /// The contents.
+    pub file: File,
+    /// The state that a regular file must keep while it is read.
+    pub snapshot: Option<FileSnapshot>,
+    /// The expiry and the condition.
+    pub options: UploadOptions,
+    /// True if a write-back bucket may flush it in any order relative to other such files.
+    pub is_unordered: bool,
+}
+
+/// The place to which files are uploaded.
+#[derive(Clone, Copy, Debug)]
+pub enum Store<'a> {
+    /// The cache's own values.
+    Values(&'a Client),
+    /// The objects of buckets, which reach the origin as the bucket's settings say.
+    Buckets(&'a BucketClient),
+}
+
+impl Store<'_> {
+    /// Uploads a file. Returns `false` if its condition did not hold.
+    ///
+    /// # Errors
+    ///
+    /// If the file cannot be read or has changed, or the cache does not store it.
+    pub async fn send(self, upload: Upload<'_>, progress: &Progress) -> Result<bool> {
+        let sent = match self {
+            Self::Values(client) => send_value(client, upload, progress).await,
+            Self::Buckets(client) => send_object(client, upload, progress).await,
+        };
+        match sent {
+            Err(error) if kind_of(&error) == Some(ErrorKind::PreconditionFailed) => Ok(false),
+            sent => sent,
+        }
+    }
+
+    /// Returns whether `key` exists.
+    ///
+    /// # Errors
+    ///
+    /// If the cache or the origin does not respond.
+    pub async fn exists(self, key: &Key) -> Result<bool> {
+        match self {
+            Self::Values(client) => Ok(client.exists(key).await?),
+            Self::Buckets(client) => {
+                let (bucket, key) = locate(client, key)?;
+                Ok(etag_of(&bucket, &key).await?.is_some())
+            }
+        }
+    }
+
+    /// Returns how many of `keys` do not exist.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::exists`].
+    pub async fn count_missing(self, keys: &[Key]) -> Result<usize> {
+        let mut missing = 0;
+        match self {
+            Self::Values(client) => {
+                for keys in keys.chunks(BATCH) {
+                    let found = client.stat_many(keys).await?;
+                    let errors = found.into_iter().filter_map(Result::err);
+                    missing += errors.filter(|it| it.kind() == ErrorKind::NotFound).count();
+                }
+            }
+            Self::Buckets(_) => {
+                for key in keys {
+                    missing += usize::from(!self.exists(key).await?);
+                }
+            }
+        }
+        Ok(missing)
+    }
+}
+
+/// Returns the kind of an error of the client library.
+pub fn kind_of(error: &anyhow::Error) -> Option<ErrorKind> {
+    error.downcast_ref().map(Error::kind)
+}
+
+async fn send_value(client: &Client, upload: Upload<'_>, progress: &Progress) -> Result<bool> {
+    let reader = progress.wrap_reader(FileReader::new(upload.file, upload.snapshot)?);
+    let size = upload.snapshot.map(|snapshot| snapshot.length);
+    let options = upload.options.for_client(size);
+    match client.put_reader(upload.key, reader, options).await {
+        Ok(_) => Ok(true),
+        Err(error) if error.kind() == ErrorKind::Unauthorized => Err(error)
+            .context("uploading requires a user with ~* +@read +@write and no tenant prefix"),
+        Err(error) => Err(error.into()),
+    }
+}
+
+async fn send_object(
+    client: &BucketClient,
+    upload: Upload<'_>,
+    progress: &Progress,
+) -> Result<bool> {
+    let (bucket, key) = locate(client, upload.key)?;
+    let mut options = ObjectOptions::default();
+    if upload.is_unordered {
+        options = options.unordered();
+    }
+    if upload.options.nx {
+        options = options.if_absent();
+    } else if upload.options.xx {
+        let Some(etag) = etag_of(&bucket, &key).await? else {
+            return Ok(false);
+        };
+        options = options.if_match(etag);
+    }
+    let mut reader = FileReader::new(upload.file, upload.snapshot)?;
+    let mut writer = bucket.writer(&key, &options);
+    while let Some(block) = reader.next_block().await? {
+        let length = block.len();
+        writer.write(block).await?;
+        progress.advance(length);
+    }
+    writer.finish().await?;
+    Ok(true)
+}
+
+fn locate(client: &BucketClient, key: &Key) -> Result<(Bucket, String)> {
+    let Some(object) = Name::Key(key.as_ref().to_vec()).object() else {
+        bail!("the key of an object must be valid UTF-8");
+    };
+    Ok((client.bucket(object.bucket), object.key))
+}
+
+/// Returns the ETag of an object, or `None` if it does not exist.
+///
+/// # Errors
+///
+/// If the cache or the origin does not respond, or refuses the caller.
+pub async fn etag_of(bucket: &Bucket, key: &str) -> Result<Option<String>> {
+    match bucket.stat(key).await {
+        Ok(info) => Ok(Some(info.etag)),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
