@@ -91,6 +91,11 @@ fn pins() {
 }
 
 #[test]
+fn cached() {
+    run("test_cached");
+}
+
+#[test]
 fn preload() {
     run("test_preload");
 }

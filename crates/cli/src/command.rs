@@ -3,9 +3,11 @@
 mod bench;
 #[cfg(feature = "kubernetes")]
 mod cache;
+mod cached;
 mod completions;
 mod del;
 mod doctor;
+mod evict;
 mod flush;
 mod front;
 mod get;
@@ -107,7 +109,21 @@ pub enum Command {
     /// Delete keys, by name or by prefix; an origin changes only with --origin
     Del(del::Del),
 
-    /// Show the size and expiry of a value, and which nodes hold its chunks
+    /// List the cached models and prefixes, with their size and state
+    ///
+    /// It lists what has been read or written here, and asks no origin. To compare
+    /// a model or a directory with its origin, use `stat`. Gated and private models
+    /// are named only if HF_TOKEN may read them.
+    Cached(cached::Cached),
+
+    /// Free the memory of a model or a prefix, and leave its origin alone
+    ///
+    /// The next read fetches it again. A model goes with all its revisions. Pinned
+    /// content, unflushed writes and values without an origin stay, and the command
+    /// then exits with status 5. To delete something, use `del`.
+    Evict(evict::Evict),
+
+    /// Show the size and state of a key, a directory or a model, and how much is cached
     Stat(stat::Stat),
 
     /// Show the state and memory usage of each node
@@ -186,6 +202,8 @@ impl Cli {
             Command::Flush(flush) => flush.run(),
             Command::Ls(ls) => ls.run(),
             Command::Del(del) => del.run(),
+            Command::Cached(cached) => cached.run(),
+            Command::Evict(evict) => evict.run(),
             Command::Stat(stat) => stat.run(),
             Command::Pool(pool) => pool.run(),
             Command::Policy(policy) => policy.run(),

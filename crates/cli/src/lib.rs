@@ -19,6 +19,7 @@
 //! - [`key`] and [`listing`]: keys as arguments and output, and the keys under a prefix;
 //! - [`name`] and [`model`]: what an argument names, and the files of a model;
 //! - [`origins`] and [`room`]: which keys have an origin, and how much fits;
+//! - [`inventory`]: what a cache holds, by model and by prefix;
 //! - [`store`], [`transfer`] and [`directory`]: uploads and downloads of one file, and of a whole tree;
 //! - [`pipe`] and [`destination`]: the input and output files of a transfer;
 //! - [`doctor`]: diagnoses a cache, as its client or on a cluster;
@@ -38,6 +39,7 @@ pub mod exit;
 pub mod help;
 pub mod http;
 pub mod human;
+pub mod inventory;
 pub mod key;
 #[cfg(feature = "kubernetes")]
 pub mod kubeconfig;

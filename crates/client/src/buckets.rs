@@ -8,6 +8,7 @@
 //! - `locations`: remembers where the ranges of a planned read are;
 //! - `writer`: splits an object into parts; `upload`: stores one object or part;
 //! - `origin`: waits for the cache's transfers to and from an origin;
+//! - `inventory`: lists and frees what is cached;
 //! - `request`, `response` and `documents`: what is sent and received;
 //! - `gateways`: the connection pool; `endpoint`: its addresses; `retry`: when to send again.
 
@@ -15,6 +16,7 @@ mod documents;
 mod endpoint;
 mod gateways;
 pub(crate) mod handle;
+mod inventory;
 mod locations;
 pub(crate) mod object_info;
 pub(crate) mod options;

@@ -6,6 +6,7 @@ mod batch;
 mod buckets;
 #[cfg(feature = "object_store")]
 mod cache_store;
+mod cached;
 mod deprecated;
 pub mod directory;
 mod download;
@@ -14,6 +15,7 @@ mod download;
 pub mod error;
 mod get;
 mod handle;
+pub mod inventory;
 mod keys;
 mod listing;
 pub mod load;

@@ -3,7 +3,7 @@
 //! One task owns the state machine, the waiting requests and the channels that signal each
 //! process. Everything else communicates with that task through its mailbox.
 
-use std::{collections::BTreeMap, future::Future, net::SocketAddr, sync::Arc};
+use std::{collections::BTreeMap, env, future::Future, net::SocketAddr, sync::Arc};
 
 use rustix::process::Signal;
 use tokio::{
@@ -19,6 +19,9 @@ use super::{
     status::{NodeStatus, ProcessStatus},
 };
 use crate::{launcher::Launcher, port::Port};
+
+/// The variable that tells a node its host, as its pod's specification would.
+const HOST: &str = "INFINICACHE_HOST";
 
 /// The maximum number of concurrent requests per node.
 const MAX_IN_FLIGHT: usize = 256;
@@ -229,9 +232,11 @@ impl NodeTask {
     fn try_launch(&mut self, serial: Serial) -> std::io::Result<()> {
         let port = Port::pick()?;
         let address = port.address();
+        let host = env::var(HOST).unwrap_or_else(|_| "localhost".into());
         let child = self
             .launcher
             .clone()
+            .env(HOST, host)
             .env("PORT", address.port())
             .env("K_SERVICE", &self.name)
             .env("K_REVISION", format!("{}-00001", self.name))

@@ -1,31 +1,41 @@
-//! `infinicache stat`: prints the metadata of a value and the location of its chunks.
+//! `infinicache stat`: describes a value, an origin's object, a directory or a model.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+mod chunks;
+mod model;
+mod summary;
 
-use anyhow::{Context, Result};
+use std::time::SystemTime;
+
+use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
 use clap::Args;
-use infinicache_remote::{ChunkStat, ProxySet, Stat as Value};
-use infinicache_wire::{InstanceId, NodeClass, control::PoolStatus};
-use serde_json::json;
+use infinicache_client::{ErrorKind, ListOptions, Name, inventory::Inventory};
+use infinicache_engine::Error;
+use infinicache_remote::Stat as Value;
+use infinicache_wire::{
+    control::PoolStatus,
+    listing::{ListRequest, MAX_LIMIT},
+};
 
+use self::summary::{Kind, Summary};
 use crate::{
-    connect::Servers,
-    exit, human,
+    connect::{Servers, run_unconnected},
+    exit::{self, ExitReason},
+    inventory::Port,
     key::Key,
-    table::{
-        Align::{Left, Right},
-        table,
-    },
+    name::Naming,
 };
 
 const EXAMPLES: &str = "  \
   infinicache stat backup
-  infinicache stat backup --json | jq .size";
+  infinicache stat backup --json | jq .size
+  infinicache stat s3://models/llama/
+  infinicache stat hf://Qwen/Qwen2.5-7B-Instruct";
 
 #[derive(Args)]
 #[command(after_help = exit::help(EXAMPLES))]
 pub struct Stat {
-    /// The key
+    /// A key, BUCKET/KEY, a directory that ends in a slash, or a URL: s3://, infinicache://, hf:// or oci://
     key: Key,
 
     /// Print JSON
@@ -33,268 +43,216 @@ pub struct Stat {
     json: bool,
 
     #[command(flatten)]
+    naming: Naming,
+
+    #[command(flatten)]
     servers: Servers,
+}
+
+/// A value's chunks, and the pools that have them.
+struct Located {
+    value: Value,
+    views: Vec<PoolStatus>,
 }
 
 impl Stat {
     pub fn run(self) -> Result<()> {
-        let stat = async |proxies: &ProxySet| {
-            let value = proxies.stat(&self.key).await?;
-            let pools = proxies.pools().await;
-            let views: Vec<PoolStatus> = pools
-                .into_iter()
-                .filter_map(|(_, view)| view.ok())
-                .collect();
-            exit::print(&if self.json {
-                json(&self.key, &value, &views)
-            } else {
-                text(&self.key, &value, &views, SystemTime::now())
-            })
+        let name = self.naming.resolve(&self.servers, &self.key)?;
+        let stat = async || {
+            let output = match (&name, name.key()) {
+                (_, Some(key)) => self.of_key(&name, &Key::from_bytes(key)).await?,
+                (Name::Repository(repository), _) => {
+                    self.show(&model::describe(&self.servers, repository).await?)
+                }
+                _ => self.show(&model::describe_image(&self.servers, &name).await?),
+            };
+            exit::print(&output)
         };
         let what = || format!("cannot stat {} on {}", self.key, self.servers);
-        self.servers.inspect(stat).with_context(what)
+        run_unconnected(stat).with_context(what)
     }
-}
 
-/// Returns the health of a value in one word, based on how many of its chunks remain.
-fn health(value: &Value) -> &'static str {
-    match value.chunks_held() {
-        _ if value.chunks.is_empty() => "parked",
-        held if held == value.chunks.len() => "whole",
-        held if held >= value.code.data() => "degraded",
-        _ => "lost",
+    fn show(&self, summary: &Summary) -> String {
+        if self.json {
+            return format!("{:#}\n", summary.json());
+        }
+        summary.text()
     }
-}
 
-fn role(chunk: &ChunkStat) -> &'static str {
-    if chunk.is_parity { "parity" } else { "data" }
-}
-
-/// Returns the instance that holds `chunk`, if exactly one node in `views` matches.
-fn instance(chunk: &ChunkStat, views: &[PoolStatus]) -> Option<InstanceId> {
-    let nodes = views.iter().flat_map(|view| &view.nodes);
-    let mut matching = nodes.filter(|node| {
-        node.member.is_some()
-            && node.member == chunk.member
-            && Some(&node.name) == chunk.node.as_ref()
-    });
-    let node = matching.next()?;
-    node.instance.filter(|_| matching.next().is_none())
-}
-
-/// Returns the class of the nodes that hold `value`.
-fn class(value: &Value, views: &[PoolStatus]) -> Option<NodeClass> {
-    let holder = value.chunks.iter().find_map(|chunk| chunk.node.as_ref())?;
-    let mut nodes = views.iter().flat_map(|view| &view.nodes);
-    nodes
-        .find(|node| node.name == *holder)
-        .map(|node| node.class)
-}
-
-fn text(key: &Key, value: &Value, views: &[PoolStatus], now: SystemTime) -> String {
-    let Value {
-        size,
-        code,
-        version,
-        chunks,
-        ..
-    } = value;
-    let (human, expires) = (human::bytes(*size), human::expiry(value.expires_at, now));
-    if chunks.is_empty() {
-        return format!(
-            "key      {key}\n\
-             size     {size} bytes ({human})\n\
-             version  {version}\n\
-             expires  {expires}\n\
-             health   parked: only in the backing store until it is read\n"
-        );
-    }
-    let (held, width, data) = (value.chunks_held(), chunks.len(), code.data());
-    let state = |chunk: &ChunkStat| match (chunk.member, chunk.state) {
-        (None, _) => "lost".into(),
-        (_, None) => "unknown".into(),
-        (_, Some(state)) => format!("{}{}", state.as_str(), human::slow(chunk.is_slow)),
-    };
-    let row = |chunk: &ChunkStat| {
-        [
-            chunk.index.to_string(),
-            role(chunk).into(),
-            human::bytes(chunk.bytes),
-            chunk.node.clone().unwrap_or_else(|| "-".into()),
-            instance(chunk, views).map_or("-".into(), |instance| instance.to_string()),
-            state(chunk),
-        ]
-    };
-    let columns = [
-        ("chunk", Right),
-        ("role", Left),
-        ("size", Right),
-        ("node", Left),
-        ("instance", Left),
-        ("state", Left),
-    ];
-    let rows: Vec<_> = chunks.iter().map(row).collect();
-    format!(
-        "key      {key}\n\
-         size     {size} bytes ({human})\n\
-         code     {code}{class}\n\
-         version  {version}\n\
-         expires  {expires}\n\
-         health   {health}: {held} of {width} chunks held, {data} needed\n\
-         \n\
-         {table}",
-        health = health(value),
-        class = class(value, views)
-            .filter(|it| !it.is_memory())
-            .map_or(String::new(), |it| format!(", class {it}")),
-        table = table(columns, &rows),
-    )
-}
-
-fn json(key: &Key, value: &Value, views: &[PoolStatus]) -> String {
-    let chunk = |chunk: &ChunkStat| {
-        json!({
-            "index": chunk.index,
-            "role": role(chunk),
-            "bytes": chunk.bytes,
-            "node": chunk.node,
-            "instance": instance(chunk, views),
-            "state": chunk.state,
-            "slow": chunk.is_slow,
+    async fn of_key(&self, name: &Name, key: &Key) -> Result<String> {
+        let port = Port::open(&self.servers).await?;
+        let located = locate(&port, key).await?;
+        let inventory = match port.cached_object(key.as_ref()).await {
+            Ok(inventory) => inventory,
+            // An older cache, or a user without that command, still has the chunks to show.
+            Err(error)
+                if matches!(port, Port::Redis(_))
+                    && matches!(
+                        error.kind(),
+                        ErrorKind::InvalidInput | ErrorKind::Unauthorized
+                    ) =>
+            {
+                let located = located.ok_or(Error::Miss)?;
+                if located.value.chunks.is_empty() {
+                    exit::notice(format_args!(
+                        "cannot say what is cached of an origin's object: {error}"
+                    ));
+                }
+                return Ok(self.show_chunks(key, &located, None));
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let Some(summary) = describe_object(&port, key, &inventory).await? else {
+            // Scripts test for a key with this command, so a plain name never means a directory.
+            let is_directory = key.as_ref().ends_with(b"/") || matches!(name, Name::Object(_));
+            ensure!(is_directory, Error::Miss);
+            return Ok(self.show(&describe_directory(&port, key).await?));
+        };
+        Ok(match located {
+            Some(located) => self.show_chunks(key, &located, Some(summary)),
+            None => self.show(&summary),
         })
-    };
-    let millis = |at: SystemTime| {
-        at.duration_since(UNIX_EPOCH)
-            .map_or(0, |at| at.as_millis() as u64)
-    };
-    let document = json!({
-        "key": key.to_text(),
-        "size": value.size,
-        "data": value.code.data(),
-        "parity": value.code.parity(),
-        "class": class(value, views),
-        "version": value.version,
-        "expires_at": value.expires_at.map(millis),
-        "health": health(value),
-        "chunks": value.chunks.iter().map(chunk).collect::<Vec<_>>(),
-    });
-    format!("{document:#}\n")
+    }
+
+    fn show_chunks(&self, key: &Key, located: &Located, summary: Option<Summary>) -> String {
+        let Located { value, views } = located;
+        // Objects of origins and values in extents have no chunks of their own, although they are not parked.
+        let is_in_parts = |summary: &&Summary| {
+            summary.has_origin || value.chunks.is_empty() && summary.usage.parked_bytes == 0
+        };
+        let in_parts = summary.as_ref().filter(is_in_parts);
+        if !self.json {
+            return match in_parts {
+                Some(summary) if summary.has_origin => summary.text(),
+                Some(summary) => format!(
+                    "{}expires  {}\n",
+                    summary.text(),
+                    crate::human::expiry(value.expires_at, SystemTime::now())
+                ),
+                None => chunks::text(key, value, views, SystemTime::now()),
+            };
+        }
+        let mut document = summary
+            .as_ref()
+            .map_or_else(|| serde_json::json!({}), Summary::json);
+        for (field, content) in chunks::json(key, value, views)
+            .as_object()
+            .into_iter()
+            .flatten()
+        {
+            if field != "health" || in_parts.is_none() || !value.chunks.is_empty() {
+                document[field] = content.clone();
+            }
+        }
+        format!("{document:#}\n")
+    }
 }
 
-#[cfg(test)]
-mod tests {
-    use std::{ffi::OsString, time::Duration};
-
-    use infinicache_engine::Code;
-    use infinicache_wire::{
-        MemberId, Version, WriteId,
-        control::{NodeState, NodeStatus},
+/// Returns the chunks of `key`, if the port knows them.
+async fn locate(port: &Port, key: &Key) -> Result<Option<Located>> {
+    let Port::Redis(client) = port else {
+        return Ok(None);
     };
+    let value = match client.proxies().stat(key).await {
+        Err(Error::Miss) => return Ok(None),
+        value => value?,
+    };
+    let pools = client.proxies().pools().await;
+    let views = pools
+        .into_iter()
+        .filter_map(|(_, view)| view.ok())
+        .collect();
+    Ok(Some(Located { value, views }))
+}
 
-    use super::*;
+/// Describes an object from `inventory`, or else from its origin. Returns `None` if it does not exist.
+async fn describe_object(port: &Port, key: &Key, inventory: &Inventory) -> Result<Option<Summary>> {
+    let mut summary = Summary::new(key, Kind::Object, inventory.has_origin);
+    if let Some(entry) = inventory.entries.first() {
+        summary.usage = entry.usage;
+        summary.is_flushed = entry.is_flushed;
+        return Ok((entry.usage.objects > 0).then_some(summary));
+    } else if !inventory.has_origin || key.as_ref().ends_with(b"/") {
+        return Ok(None);
+    }
+    let size = match port {
+        Port::Redis(client) => {
+            let key = Bytes::copy_from_slice(key.as_ref());
+            let found = client
+                .proxies()
+                .owner(&key)
+                .look_up_location(&key, &(0..0))
+                .await?;
+            found.map(|found| found.located().size)
+        }
+        Port::S3(client) => {
+            let text = key.to_text();
+            let (bucket, key) = text.split_once('/').unwrap_or((&text, ""));
+            match client.bucket(bucket).stat(key).await {
+                Err(error) if error.kind() == ErrorKind::NotFound => None,
+                found => Some(found?.size),
+            }
+        }
+    };
+    summary.usage.objects = 1;
+    summary.usage.bytes = size.unwrap_or(0);
+    Ok(size.map(|_| summary))
+}
 
-    fn value(held: &[bool]) -> Value {
-        let chunk = |(index, held): (usize, &bool)| ChunkStat {
-            index,
-            is_parity: index == 2,
-            bytes: 1 << 20,
-            member: held.then_some(MemberId(index as u32)),
-            node: held.then(|| format!("node-{index}")),
-            state: held.then_some(NodeState::Active),
-            is_slow: index == 1,
-        };
-        Value {
-            size: 2 << 20,
-            code: Code::new(2, 1).unwrap(),
-            version: Version {
-                epoch: 10,
-                counter: 11,
-            },
-            write: WriteId {
-                epoch: 10,
-                sequence: 12,
-            },
-            expires_at: Some(UNIX_EPOCH + Duration::from_secs(60)),
-            chunks: held.iter().enumerate().map(chunk).collect(),
+/// Compares what is cached of a directory with the listing of its origin.
+async fn describe_directory(port: &Port, name: &Key) -> Result<Summary> {
+    let prefix = name.to_directory_prefix();
+    let inventory = port.cached(prefix.as_ref()).await?;
+    let mut summary = Summary::new(&prefix, Kind::Directory, inventory.has_origin);
+    summary.usage = inventory.total;
+    if inventory.has_origin {
+        let (objects, bytes) = listed_size(port, &prefix).await?;
+        // A web server has no listing.
+        summary.usage.objects = summary.usage.objects.max(objects);
+        summary.usage.bytes = summary.usage.bytes.max(bytes);
+    }
+    let is_bucket =
+        inventory.has_origin && prefix.as_ref().iter().filter(|byte| **byte == b'/').count() == 1;
+    ensure!(
+        summary.usage.objects > 0 || is_bucket,
+        ExitReason::NoSuchKey
+    );
+    Ok(summary)
+}
+
+/// Returns the number and the total size of the objects below `prefix`.
+async fn listed_size(port: &Port, prefix: &Key) -> Result<(u64, u64)> {
+    let (mut objects, mut bytes) = (0, 0_u64);
+    let mut add = |size| {
+        objects += 1;
+        bytes = bytes.saturating_add(size);
+    };
+    match port {
+        Port::Redis(client) => {
+            let mut request = ListRequest {
+                prefix: Bytes::copy_from_slice(prefix.as_ref()),
+                limit: MAX_LIMIT,
+                ..ListRequest::default()
+            };
+            loop {
+                let page = client.proxies().all()[0].list_keys(&request).await?;
+                page.entries.iter().for_each(|entry| add(entry.size));
+                request.after = page.next;
+                if request.after.is_none() {
+                    break;
+                }
+            }
+        }
+        Port::S3(client) => {
+            let text = prefix.to_text();
+            let (bucket, prefix) = text.split_once('/').unwrap_or((&text, ""));
+            let mut options = Some(ListOptions::default().prefix(prefix));
+            while let Some(current) = options {
+                let page = client.bucket(bucket).list(&current).await?;
+                page.objects.iter().for_each(|object| add(object.size));
+                options = page.next_token.map(|token| current.token(token));
+            }
         }
     }
-
-    fn view() -> PoolStatus {
-        let node = |number: u32| NodeStatus {
-            class: Default::default(),
-            name: format!("node-{number}"),
-            state: NodeState::Active,
-            member: Some(MemberId(number)),
-            instance: Some(InstanceId(number.into())),
-            host: String::new(),
-            zone: String::new(),
-            capacity: 100,
-            used: 0,
-            chunks: 0,
-            heard_ms: None,
-            slow: false,
-            resting: false,
-            wake_failure: None,
-        };
-        let nodes = (0..3).map(node).collect();
-        PoolStatus {
-            epoch: 10,
-            data: 2,
-            parity: 1,
-            max_object_bytes: 1,
-            nodes,
-            proxies: Vec::new(),
-        }
-    }
-
-    fn key() -> Key {
-        OsString::from("backup").into()
-    }
-
-    #[test]
-    fn text_shows_chunk_locations() {
-        let text = text(&key(), &value(&[true, true, false]), &[view()], UNIX_EPOCH);
-        let expected = "\
-key      \"backup\"
-size     2097152 bytes (2.00 MiB)
-code     2+1
-version  a-b
-expires  in 1m 0s
-health   degraded: 2 of 3 chunks held, 2 needed
-
-chunk  role        size  node    instance          state
-    0  data    1.00 MiB  node-0  0000000000000000  active
-    1  data    1.00 MiB  node-1  0000000000000001  active, slow
-    2  parity  1.00 MiB  -       -                 lost
-";
-        assert_eq!(text, expected);
-    }
-
-    #[test]
-    fn json_shows_chunk_locations() {
-        let text = json(&key(), &value(&[true, true, false]), &[view()]);
-        let document: serde_json::Value = serde_json::from_str(&text).unwrap();
-        assert_eq!(document["size"], 2 << 20);
-        assert_eq!(document["expires_at"], 60_000);
-        assert_eq!(document["health"], "degraded");
-        assert_eq!(document["chunks"][1]["instance"], "0000000000000001");
-        assert_eq!(document["chunks"][1]["state"], "active");
-        assert_eq!(document["chunks"][2]["role"], "parity");
-        assert!(document["chunks"][2]["node"].is_null());
-    }
-
-    #[test]
-    fn health_depends_on_remaining_chunks() {
-        assert_eq!(health(&value(&[true, true, true])), "whole");
-        assert_eq!(health(&value(&[false, true, true])), "degraded");
-        assert_eq!(health(&value(&[false, false, true])), "lost");
-    }
-
-    #[test]
-    fn ambiguous_instance_is_omitted() {
-        let chunk = value(&[true]).chunks.remove(0);
-        assert_eq!(instance(&chunk, &[view()]), Some(InstanceId(0)));
-        assert_eq!(instance(&chunk, &[view(), view()]), None);
-        assert_eq!(instance(&chunk, &[]), None);
-    }
+    Ok((objects, bytes))
 }

@@ -1,6 +1,6 @@
 //! `infinicache warm`: makes the cache fetch the objects under a prefix, a model or an image.
 
-mod mirrored;
+pub(super) mod mirrored;
 
 use std::{collections::BTreeMap, future::ready, mem, time::Duration};
 

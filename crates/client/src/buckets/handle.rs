@@ -46,7 +46,7 @@ const DELETE_BATCH: usize = 500;
 /// Any future may be dropped at any time. A cancelled write stores all of its object or nothing.
 #[derive(Clone, Debug)]
 pub struct BucketClient {
-    gateways: Arc<Gateways>,
+    pub(super) gateways: Arc<Gateways>,
 }
 
 /// A handle to one bucket.

@@ -123,7 +123,7 @@ fn basic(text: &str) -> Option<String> {
 }
 
 /// Converts an error into one that has the right exit status.
-fn with_status(error: WarmError) -> anyhow::Error {
+pub(in crate::command) fn with_status(error: WarmError) -> anyhow::Error {
     let code = match &error {
         WarmError::Status(status, _) => status.as_u16(),
         WarmError::NoMatch(_) => 404,

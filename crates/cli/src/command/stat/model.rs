@@ -1,0 +1,97 @@
+//! Compares a model's files at the hub with those that are cached.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context, Result, ensure};
+use hyper::StatusCode;
+use infinicache_client::{Name, Repository, inventory::Inventory};
+use infinicache_engine::Error;
+use infinicache_mirror::warm::{Artifact, Item, WarmError};
+use infinicache_wire::contents::{Contents, Entry, Usage};
+
+use super::summary::{Kind, Summary};
+use crate::{
+    command::warm::mirrored::with_status,
+    connect::Servers,
+    exit::ExitReason,
+    inventory::{self, Port},
+    key::Key,
+};
+
+pub(super) async fn describe(servers: &Servers, repository: &Repository) -> Result<Summary> {
+    let url = repository.to_string();
+    let artifact: Artifact = url.parse()?;
+    let mirror = inventory::mirror(servers).await?;
+    let files = mirror.files(&artifact).await.map_err(with_status)?;
+    let model = format!("hf://{}", repository.full_name());
+    let contents = match mirror.cached(&model, "").await {
+        // An older mirror passes the request on to its hub.
+        Err(WarmError::Status(
+            StatusCode::NOT_FOUND | StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN,
+            _,
+        )) => {
+            let text = "the mirror is too old to say what is cached; upgrade all proxies";
+            return Err(Error::Refused(text.into()).into());
+        }
+        contents => contents
+            .map_err(with_status)
+            .context("cannot ask what is cached")?,
+    };
+    let mut summary = Summary::new(&Key::from_bytes(url), Kind::Model, true);
+    let contents = Contents {
+        unlisted: usage_of(&model, &files, &contents),
+        ..Contents::default()
+    };
+    summary.usage = Inventory::from_wire(vec![contents]).total;
+    Ok(summary)
+}
+
+/// Returns what `contents` has of `files`. They are matched by digest, because the cache may also have the
+/// files of other revisions, and stores equal files once.
+fn usage_of(model: &str, files: &[Item], contents: &Contents) -> Usage {
+    let path_of = |entry: &Entry| entry.name.get(model.len() + 1..).map(str::to_owned);
+    let by_digest = contents.entries.iter().filter_map(|entry| {
+        Some((
+            entry.digest.clone().or_else(|| path_of(entry))?,
+            entry.usage,
+        ))
+    });
+    let by_digest = BTreeMap::from_iter(by_digest);
+    let mut sum = Usage::default();
+    for file in files {
+        let cached = file
+            .digest
+            .as_ref()
+            .and_then(|digest| by_digest.get(digest));
+        sum += cached
+            .or_else(|| by_digest.get(&file.name))
+            .copied()
+            .unwrap_or_default();
+    }
+    // The reply names only some thousand files.
+    if contents.unlisted.objects > 0 {
+        sum += contents.unlisted;
+    }
+    sum.objects = files.len() as u64;
+    sum.bytes = files
+        .iter()
+        .map(|file| file.size)
+        .fold(0, u64::saturating_add);
+    sum.cached_bytes = sum.cached_bytes.min(sum.bytes);
+    sum
+}
+
+/// Describes the cached blobs of all tags of an image.
+pub(super) async fn describe_image(servers: &Servers, name: &Name) -> Result<Summary> {
+    let url = Key::from_bytes(name.to_string());
+    let mut summary = Summary::new(&url, Kind::Model, true);
+    summary.usage = Port::open(servers).await?.cached(url.as_ref()).await?.total;
+    ensure!(
+        summary.usage.objects > 0,
+        ExitReason::Incomplete {
+            summary: "nothing of it is cached, or the image is private".into(),
+            status: 3
+        }
+    );
+    Ok(summary)
+}
