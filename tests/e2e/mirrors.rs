@@ -111,6 +111,16 @@ fn warm() {
 }
 
 #[test]
+fn table_of_names() {
+    run("test_names.Table");
+}
+
+#[test]
+fn commands_with_names() {
+    run("test_names.Commands");
+}
+
+#[test]
 fn partial_sources() {
     run("test_partial_sources");
 }

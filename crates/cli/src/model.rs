@@ -1,8 +1,8 @@
 //! Finds the files that an `hf://` name stands for.
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use infinicache_client::{
-    Repository,
+    ErrorKind, Repository,
     directory::{DirectoryOptions, FileEntry, Source},
 };
 
@@ -36,8 +36,13 @@ pub fn select(
 /// If the cache has no mirror, the caller has no access, or there is no such file.
 pub async fn list(servers: &Servers, repository: &Repository) -> Result<(Source, Vec<FileEntry>)> {
     let source = select(servers, repository, servers.directory_options().await?)?;
-    let files = source.resolve().await?.files;
-    Ok((source, files))
+    match source.resolve().await {
+        Ok(manifest) => Ok((source, manifest.files)),
+        Err(error) if error.kind() == ErrorKind::NotFound && !repository.path.is_empty() => {
+            Err(error).context("no such file or directory")
+        }
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// Returns the name of another path in the same revision.

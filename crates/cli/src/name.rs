@@ -3,7 +3,7 @@
 //! A bucket is the key prefix `BUCKET/`, so `BUCKET/KEY` has one meaning. A URL has two, because it is also a valid
 //! key.
 
-use std::{env, time::Duration};
+use std::{env, sync::OnceLock, time::Duration};
 
 use anyhow::{Result, bail, ensure};
 use clap::Args;
@@ -146,7 +146,7 @@ pub async fn has_bucket(servers: &Servers, bucket: &str) -> Result<bool> {
 
 /// Turns `BUCKET/KEY` into an object if only the gateway accepts the caller.
 fn as_object_if_needed(servers: &Servers, key: Name) -> Result<Name> {
-    let Some(object) = key.object() else {
+    let Some(object) = key.object().filter(|_| key.to_string().contains('/')) else {
         return Ok(key);
     };
     let mut is_object = false;
@@ -166,6 +166,11 @@ fn as_object_if_needed(servers: &Servers, key: Name) -> Result<Name> {
 ///
 /// If a signal arrives.
 pub fn has_only_access_key(servers: &Servers) -> Result<bool> {
+    // A command has one address, but may have thousands of names.
+    static ANSWER: OnceLock<bool> = OnceLock::new();
+    if let Some(answer) = ANSWER.get() {
+        return Ok(*answer);
+    }
     let variables = ["INFINICACHE_ACCESS_KEY_ID", "AWS_ACCESS_KEY_ID"];
     if servers.has_login() || variables.iter().all(|name| env::var_os(name).is_none()) {
         return Ok(false);
@@ -178,7 +183,7 @@ pub fn has_only_access_key(servers: &Servers) -> Result<bool> {
         }
         Ok(())
     })?;
-    Ok(is_refused)
+    Ok(*ANSWER.get_or_init(|| is_refused))
 }
 
 /// Connects to the Redis port for a check that a command can do without.

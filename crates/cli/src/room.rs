@@ -19,24 +19,20 @@ pub struct Room {
 }
 
 impl Room {
-    /// Asks the cache, which answers only users with `INFO`.
-    pub async fn load(servers: &Servers, proxies: &ProxySet) -> Self {
-        match proxies.info("tiers").await.as_deref() {
-            Ok([(_, info)]) => Self::parse(info, servers.first_database()),
-            // Keys that are sharded have the room of several caches.
-            Ok([(_, info), ..]) => Self {
-                may_overflow: true,
-                pool: None,
-                ..Self::parse(info, servers.first_database())
-            },
-            _ => Self::default(),
-        }
+    /// Asks the cache that has `key`, so that no other has to be up. It answers only users with `INFO`.
+    pub async fn load(servers: &Servers, proxies: &ProxySet, key: &[u8]) -> Self {
+        let Ok(info) = proxies.owner(key).control().info("tiers").await else {
+            return Self::default();
+        };
+        let mut room = Self::parse(&info, servers.first_database());
+        room.may_overflow |= proxies.all().len() > 1;
+        room
     }
 
     /// Like [`Self::load`], for a command that can do without the Redis port.
     pub async fn load_if_possible(servers: &Servers) -> Self {
         match name::optional_proxies(servers).await {
-            Some(proxies) => Self::load(servers, &proxies).await,
+            Some(proxies) => Self::load(servers, &proxies, b"").await,
             None => Self::default(),
         }
     }

@@ -2,6 +2,8 @@
 //!
 //! Only `--origin` uses the gateway. Everything else is a `DEL`, which cannot change an origin.
 
+use std::slice;
+
 use anyhow::{Context, Result, ensure};
 use clap::{ArgGroup, Args};
 use futures_util::{StreamExt, TryStreamExt};
@@ -15,6 +17,7 @@ use crate::{
     listing::{self, BATCH},
     name::{self, Naming},
     origins::Origins,
+    room::Room,
     store,
 };
 
@@ -76,6 +79,9 @@ impl Del {
             ExitReason::Invalid("--prefix is empty: use --all to delete every key".into())
         );
         let name = self.naming.resolve_prefix(&self.servers, &prefix)?;
+        if is_mirrored(&name) && !self.origin && !self.dry_run {
+            return self.evict(slice::from_ref(&prefix));
+        }
         let result = if self.origin {
             let object = self.object_of(&name)?;
             let delete = async |client: &BucketClient| self.delete_objects(client, &object).await;
@@ -83,9 +89,10 @@ impl Del {
         } else {
             let key = key_of(&name)?;
             self.servers.run(async |client| {
-                let origins = Origins::load(&self.servers, client.proxies()).await?;
+                let room = Room::load(&self.servers, client.proxies(), key.as_ref()).await;
+                let origins = room.origins();
                 let with_origin = origins.within(key.as_ref());
-                self.check_url(&name, &origins, !with_origin.is_empty())
+                self.check_url(&name, origins, !with_origin.is_empty())
                     .await?;
                 if self.dry_run {
                     return print_keys(client, &key).await;
@@ -111,12 +118,16 @@ impl Del {
                     .await
             });
         }
+        if names.iter().all(is_mirrored) {
+            return self.evict(&self.keys);
+        }
         let keys = names.iter().map(key_of).collect::<Result<Vec<_>>>()?;
         self.servers.run(async |client| {
-            let origins = Origins::load(&self.servers, client.proxies()).await?;
+            let room = Room::load(&self.servers, client.proxies(), keys[0].as_ref()).await;
+            let origins = room.origins();
             for (name, key) in names.iter().zip(&keys) {
                 let has_origin = origins.has_origin(key.as_ref());
-                self.check_url(name, &origins, has_origin).await?;
+                self.check_url(name, origins, has_origin).await?;
             }
             if let Some(key) = keys.iter().find(|key| origins.has_origin(key.as_ref())) {
                 self.warn_of_origin(key);
@@ -124,6 +135,14 @@ impl Del {
             self.delete_each(async |at| Ok(client.delete(&keys[at]).await?))
                 .await
         })
+    }
+
+    /// Frees models and images, of which the cache has only copies.
+    fn evict(&self, names: &[Key]) -> Result<()> {
+        if !self.quiet {
+            exit::notice("a mirror has only cached copies, so this is `infinicache evict`");
+        }
+        super::evict::run(&self.servers, names, self.quiet)
     }
 
     /// Returns what `--origin` deletes for `name`.
@@ -225,6 +244,10 @@ impl Del {
     fn failed(&self, key: &Key) -> String {
         format!("cannot delete {key} from {}", self.servers)
     }
+}
+
+fn is_mirrored(name: &Name) -> bool {
+    matches!(name, Name::Repository(_) | Name::Image(_))
 }
 
 fn key_of(name: &Name) -> Result<Key> {

@@ -40,7 +40,7 @@ impl Evict {
 }
 
 /// Evicts all `names`, and then fails if any part of them had to stay.
-fn run(servers: &Servers, names: &[Key], is_quiet: bool) -> Result<()> {
+pub(super) fn run(servers: &Servers, names: &[Key], is_quiet: bool) -> Result<()> {
     for name in names {
         // An unset shell variable must not empty the cache.
         ensure!(

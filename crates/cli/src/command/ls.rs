@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    io::{self, IsTerminal},
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
@@ -128,6 +129,9 @@ impl Ls {
             rows.extend(entries.into_iter().map(Row::of_value));
             rows.sort_by(|one, other| one.key.cmp(&other.key));
             self.print(rows, &mut totals).await?;
+        }
+        if keys.is_empty() && self.prefix.is_none() && io::stderr().is_terminal() {
+            exit::notice("models are not keys: `infinicache cached` lists them");
         }
         self.finish(&totals).await
     }

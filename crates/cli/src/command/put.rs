@@ -145,7 +145,7 @@ impl Put {
                 "{key} is stored as a plain key; a bucket of the cache is s3://BUCKET"
             ));
         }
-        let room = Room::load(&self.servers, client.proxies()).await;
+        let room = Room::load(&self.servers, client.proxies(), key.as_ref()).await;
         if let Some(object) = name.object()
             && text.contains('/')
             && room.origins().has_origin(key.as_ref())

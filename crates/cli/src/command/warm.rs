@@ -188,11 +188,10 @@ impl Warm {
     fn warm_prefixes(&self) -> Result<usize> {
         let mut objects = Objects::new();
         self.servers.inspect(async |proxies| {
-            let room = Room::load(&self.servers, proxies).await;
-            let origins = Origins::load(&self.servers, proxies).await?;
+            let room = Room::load(&self.servers, proxies, self.prefixes[0].as_ref()).await;
             for prefix in &self.prefixes {
                 let what = || format!("cannot warm {prefix} in {}", self.servers);
-                let listing = with_retries(async || list(proxies, &origins, prefix).await);
+                let listing = with_retries(async || list(proxies, room.origins(), prefix).await);
                 let listed = listing.await.with_context(what)?;
                 room.check_files(Some(prefix.as_ref()), listed.values().flatten().sum())
                     .with_context(what)?;
@@ -291,11 +290,13 @@ async fn list_bucket(client: &BucketClient, prefix: &Key) -> Result<Vec<(Bucket,
 
 async fn list(proxies: &ProxySet, origins: &Origins, prefix: &Key) -> Result<Objects> {
     let prefix: &[u8] = prefix.as_ref();
-    ensure!(
-        origins.has_origin(prefix) || !origins.is_known(),
-        Error::Refused(NO_ORIGIN.into())
-    );
-    let Some(listed) = proxies.owner(prefix).control().list_origin(prefix).await? else {
+    let listing = proxies.owner(prefix).control().list_origin(prefix).await;
+    if let Err(Error::Refused(_)) = listing
+        && origins.is_known()
+    {
+        ensure!(origins.has_origin(prefix), Error::Refused(NO_ORIGIN.into()));
+    }
+    let Some(listed) = listing? else {
         return Ok([(prefix.to_vec(), None)].into());
     };
     ensure!(!listed.is_empty(), ExitReason::NoSuchKey);

@@ -33,6 +33,7 @@ async fn directory_with_origins_is_downloaded_completely_or_fails() {
     }
     cache.set(&[("all/plain", "1"), ("all/m/own/b", "2")]).await;
     cache.succeeds("warm all/m/cached all/m/gone").await;
+    assert_eq!(cache.keys("ls all/m/c --cached").await, ["all/m/cached"]);
     fs::remove_file(cache.directory.join("outer/gone")).unwrap();
 
     let stderr = cache
@@ -51,7 +52,6 @@ async fn directory_with_origins_is_downloaded_completely_or_fails() {
         cache.keys("ls all/m/").await,
         ["cached", "cold", "in/a", "own/b"].map(|name| format!("all/m/{name}"))
     );
-    assert_eq!(cache.keys("ls all/m/g --cached").await, ["all/m/gone"]);
     for line in ["ls all/ --db 1", "del all/m/cold", "del --prefix all/m/"] {
         let stderr = String::from_utf8(cache.run(line).await.stderr).unwrap();
         assert!(stderr.contains("has an origin: only"), "{line}: {stderr}");
