@@ -25,7 +25,7 @@
 //!
 //! - Redis commands: `redis_*`, `pieces` (`APPEND` and `SETRANGE`), `flush`, `overwrites`,
 //!   `scripts`, `script_limits`.
-//! - Clients: `clients` and `direct` (the Rust client), `object_store`, `fronts`, `connections`,
+//! - Clients: `clients` and `direct` (the Rust client), `object_store`, `fronts`, `connections`, `remote_clients`,
 //!   `other_clients`, `rust_clients` and `s3_clients` (third-party clients and frameworks).
 //! - The mirrors: `mirrors`.
 //! - Attributes, listings and hidden databases: `attributes`.
@@ -117,6 +117,7 @@ mod redis_limits;
 mod redis_options;
 mod redis_pipelines;
 mod redis_values;
+mod remote_clients;
 mod replicas;
 mod resident;
 mod restart;

@@ -19,19 +19,24 @@ mod hibernation;
 mod kept;
 mod last_good;
 mod loops;
+mod own_address;
 mod plan;
 mod proxy;
 mod replicas;
 mod shutdown;
 mod store_claim;
 mod test_options;
+mod warnings;
 
 pub use access::AccessFiles;
 pub use class::ClassPlan;
+pub use own_address::announced_ip;
 pub use plan::{Plan, http_ports, random_secret};
 pub use test_options::TestOptions;
+pub use warnings::warnings;
 
 use std::{
+    io::ErrorKind,
     net::{Ipv4Addr, SocketAddr},
     sync::Arc,
     time::Duration,
@@ -168,8 +173,12 @@ pub async fn run(plan: Plan) -> Result<()> {
 ///
 /// Without this check, another cache on that address would be mistaken for this one.
 async fn ensure_free(address: SocketAddr, flag: &str) -> Result<()> {
-    TcpListener::bind(address)
-        .await
-        .map(drop)
-        .with_context(|| format!("cannot listen on {address}; choose another with {flag}"))
+    let Err(error) = TcpListener::bind(address).await else {
+        return Ok(());
+    };
+    let flag = match error.kind() {
+        ErrorKind::AddrNotAvailable => "--bind",
+        _ => flag,
+    };
+    Err(error).with_context(|| format!("cannot listen on {address}; choose another with {flag}"))
 }

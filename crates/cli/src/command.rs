@@ -53,6 +53,7 @@ pub struct Cli {
         global = true,
         env = "INFINICACHE_LOG",
         default_value = DEFAULT_LOG,
+        hide_short_help = true,
         value_name = "FILTER"
     )]
     pub log: String,

@@ -19,11 +19,11 @@ use infinicache_tiers::TierMetrics;
 use tokio::time;
 use tracing::warn;
 
-use crate::optional_password;
 pub use crate::{
     deprecated::DeprecatedOptions, gateway::GatewayOptions, hot_cache::HotCacheOptions,
     last_good::LastGoodDir, session_options::SessionOptions,
 };
+use crate::{host_ports, optional_password, pins::check_preload_file};
 
 /// The smallest buffer budget with a backing store. A backup buffers a full part of a value, and
 /// clients need memory in addition to that.
@@ -57,7 +57,7 @@ pub struct Config {
 
     /// HOST:PORT that nodes connect to, or several that they try in order. Default: the address of
     /// --node-listen
-    #[arg(long, env = "INFINICACHE_ADVERTISE")]
+    #[arg(long, env = "INFINICACHE_ADVERTISE", value_parser = host_ports::parse)]
     pub advertise: Option<String>,
 
     /// Address of the HTTP admin port, which serves metrics, probes and the status page
@@ -328,6 +328,10 @@ impl Config {
             "--store requires --buffer-bytes of at least {MIN_BUFFER_WITH_STORE}, got {}",
             self.buffer_bytes
         );
+        // `up` has checked the file at its own start. A proxy that it restarts may have a backlog.
+        if self.last_good.last_good_dir.is_none() {
+            check_preload_file(&self.tiers)?;
+        }
         self.check_serving()
     }
 

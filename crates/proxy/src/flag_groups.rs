@@ -4,7 +4,8 @@ use clap::Arg;
 
 /// Each heading of `--help`, and the starts of the names of its flags. The first match applies.
 #[rustfmt::skip]
-const GROUPS: [(&str, &[&str]); 11] = [
+const GROUPS: [(&str, &[&str]); 12] = [
+    ("Configuration file", &["config"]),
     ("Addresses", &["port", "bind", "listen", "admin-", "node-listen", "advertise"]),
     ("Buckets and mirrors", &["bucket", "s3-", "mirror", "origin-", "policy-file", "final-flush"]),
     ("What stays cached", &["preload", "pin-", "keep-unread", "protect-recent"]),
@@ -20,8 +21,8 @@ const GROUPS: [(&str, &[&str]); 11] = [
 
 /// The flags that `-h` shows.
 #[rustfmt::skip]
-const COMMON: [&str; 15] = [
-    "bind", "bucket", "capacity", "discover", "listen", "mirror", "mirror-port", "nodes", "password-file", "peers",
+const COMMON: [&str; 16] = [
+    "bind", "bucket", "capacity", "config", "discover", "listen", "mirror", "mirror-port", "nodes", "password-file", "peers",
     "port", "preload-pinned", "s3-keys-file", "s3-port", "secret-file",
 ];
 

@@ -14,8 +14,10 @@
 //!
 //! In reading order:
 //!
-//! - [`config`], [`flag_groups`], `session_options`, `optional_password` and `deprecated`: the flags;
+//! - [`config`], [`flag_groups`], `session_options`, `host_ports`, `optional_password` and `deprecated`: the flags;
+//! - [`config_file`]: the same settings from a file;
 //! - `process`: startup and shutdown of the leader;
+//! - `origin_checks`: reporting a wrong origin at the start;
 //! - [`replica`]: elections, and serving clients as a follower;
 //! - [`gateway`]: the S3 and mirror ports, in any role;
 //! - `pins`: fetching pinned and preloaded content;
@@ -28,13 +30,16 @@
 mod admin;
 mod certificate;
 pub mod config;
+pub mod config_file;
 pub mod connection_limit;
 mod deprecated;
 pub mod flag_groups;
 pub mod gateway;
+mod host_ports;
 mod hot_cache;
 mod last_good;
 mod optional_password;
+mod origin_checks;
 mod pins;
 mod process;
 pub mod replica;
@@ -48,6 +53,6 @@ pub use crate::{
     certificate::Certificate,
     config::{Config, Predecessor},
     last_good::LastGoodWriter,
-    pins::is_declared_pin,
+    pins::{check_preload_file, is_declared_pin},
     process::{PoolSummary, Ports, Term, TermStatus, lead, run},
 };

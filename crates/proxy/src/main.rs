@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use clap::Parser;
-use infinicache_daemon::{files, signals, telemetry, variables};
-use infinicache_proxy::{flag_groups, replica::ReplicaOptions};
+use infinicache_daemon::{files, signals, telemetry};
+use infinicache_proxy::{config_file, flag_groups, replica::ReplicaOptions};
 
 /// The infinicache proxy: serves Redis clients from a pool of nodes that it wakes on demand.
 #[derive(Parser)]
@@ -15,7 +15,7 @@ struct Arguments {
 }
 
 fn main() -> anyhow::Result<()> {
-    let Arguments { options } = variables::parse().unwrap_or_else(|error| error.exit());
+    let Arguments { options } = config_file::parse().unwrap_or_else(|error| error.exit());
     let runtime = tokio::runtime::Runtime::new()?;
     let ended = runtime.block_on(run(options));
     // A thread may be blocked in the backing store, if that is on a frozen volume.

@@ -30,13 +30,13 @@ use infinicache_wire::{
 use tokio::time;
 use tracing::{debug, info, warn};
 
-pub use self::preloads::is_declared_pin;
 pub(crate) use self::{content::Sources, preloads::Preloads};
 use self::{
     content::{Content, NoRoom, is_mirrored},
     failures::delay_of,
     preloads::Progress,
 };
+pub use self::{preload_file::check_preload_file, preloads::is_declared_pin};
 
 /// How often the list's version and the size of the pinned pages are checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -35,7 +35,9 @@ pub use self::{
     ports::Ports,
     term::{PoolSummary, Term, TermStatus},
 };
-use crate::{admin, config::Config, connection_limit, gateway::GatewayMetrics, pins::Preloads};
+use crate::{
+    admin, config::Config, connection_limit, gateway::GatewayMetrics, origin_checks, pins::Preloads,
+};
 
 /// The maximum interval between reports of a term's status to its replica.
 const REPORT_INTERVAL: Duration = Duration::from_millis(100);
@@ -116,6 +118,7 @@ async fn serve(
     );
     cache.spawn_maintenance(&mut tasks, settings::maintenance(&config));
     let tiers = cache.spawn_tiers(&mut tasks, &config.tiers);
+    origin_checks::start(&mut tasks, &config, cache.policies()).await;
     let mut state = admin_state(&mut tasks, &config, &nodes, &cache, &secret, &access);
     let mut shutdown = shutdown;
     let local = ports.local.listen();

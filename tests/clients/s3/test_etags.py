@@ -46,6 +46,9 @@ class Origins(http.server.BaseHTTPRequestHandler):
             entry = f"<Contents><Key>{key}</Key><ETag>{etag}</ETag><Size>{size}</Size></Contents>"
             root, content = ("EnumerationResults", blob) if "comp" in query else ("ListBucketResult", entry)
             self.reply(200, {}, f"<{root}>{content}</{root}>".encode())
+        elif "delimiter" in query:
+            # The cache checks its origins at the start.
+            self.reply(200, {}, b"<EnumerationResults/>" if "comp" in query else b"<ListBucketResult/>")
         else:
             self.reply(200, self.objects[url.path.split("/")[-1]], BODY)
 

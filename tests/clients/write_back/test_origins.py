@@ -204,6 +204,17 @@ class Mistakes(ScriptedCase):
             self.get("b")
         self.assertEqual(self.failures(), {})
 
+    def test_missing_bucket_is_reported_at_the_start_and_its_backlog_outlasts_a_restart(self) -> None:
+        self.minio.s3.delete_bucket(Bucket=self.origin.bucket)
+        self.start()
+        until(lambda: "bucket does not exist" in self.failures().get("ckpt/*", ""), "the report has the origin")
+        until(lambda: "origin_check_failed" in self.log.read_text(), "the log has the origin")
+        self.put("a")
+        self.restart()
+        self.assertEqual(self.get("a"), b"small")
+        self.minio.s3.create_bucket(Bucket=self.origin.bucket)
+        until(lambda: not self.failures() and self.origin.objects() == {"a": b"small"}, "the origin works")
+
     def test_declared_pin_does_not_fail_before_the_nodes_have_started(self) -> None:
         self.origin.put("a", b"a")
         self.hosts = "aaaaaa"

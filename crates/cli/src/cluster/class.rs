@@ -46,8 +46,9 @@ impl FromStr for ClassPlan {
     type Err = anyhow::Error;
 
     fn from_str(text: &str) -> Result<Self> {
-        const FORM: &str = "expected a value such as disk=4x2GiB:DIRECTORY or remote=4x1GiB";
-        let (class, rest) = text.split_once('=').context(FORM)?;
+        const FORM: &str = "expected a value such as disk=4x2GiB:DIRECTORY or remote=4x1GiB, with \
+            %2C for a comma in the directory";
+        let (class, rest) = text.trim_start().split_once('=').context(FORM)?;
         let (nodes, rest) = rest.split_once('x').context(FORM)?;
         let (size, directory) = rest.split_once(':').unwrap_or((rest, ""));
         ensure!(
@@ -55,6 +56,13 @@ impl FromStr for ClassPlan {
             "the class name {class} is reserved; use --nodes and --memory for memory nodes"
         );
         ensure!(class != "disk" || !directory.is_empty(), FORM);
+        let mut words = directory.split([' ', ';']).skip(1);
+        ensure!(
+            !words.any(|word| word.parse::<Self>().is_ok()),
+            "expected a comma between two classes"
+        );
+        // A comma would start another class.
+        let directory = directory.replace("%2C", ",");
         Ok(Self {
             class: class.parse()?,
             nodes: nodes.parse::<u16>().context(FORM)?.into(),

@@ -8,10 +8,7 @@ use std::{
 use anyhow::Result;
 use infinicache_mirror::MirrorKind;
 
-use super::{
-    plan::{Plan, reachable},
-    replicas::Replica,
-};
+use super::{plan::Plan, replicas::Replica};
 use crate::exit;
 
 /// The address that the other commands use without `--server`.
@@ -35,12 +32,24 @@ fn text(plan: &Plan, proxies: &[Replica], activator: SocketAddr) -> String {
     } = plan;
     let data = plan.widest_data();
     let is_tls_only = plan.tls.is_tls_only();
-    let usual = |it: &Replica| reachable(it.tls.filter(|_| is_tls_only).unwrap_or(it.redis));
+    let usual = |it: &Replica| plan.announced(it.tls.filter(|_| is_tls_only).unwrap_or(it.redis));
     let redis = usual(&proxies[0]);
-    let admin = reachable(plan.admin);
+    let admin = plan.announced(plan.admin);
     let (host, port) = (redis.ip(), redis.port());
     let others = line("replicas  ", proxies[1..].iter().map(usual));
-    let tls = line("TLS       ", proxies.iter().filter_map(|it| it.tls));
+    let tls = line(
+        "TLS       ",
+        proxies
+            .iter()
+            .filter_map(|it| Some(plan.announced(it.tls?))),
+    );
+    let wildcard = if plan.redis.ip().is_unspecified() && !plan.announced_ip.is_loopback() {
+        format!(
+            "It listens on all addresses, including 127.0.0.1. Libraries reach the nodes at {host}.\n"
+        )
+    } else {
+        String::new()
+    };
     let (http_usage, http_lines) = http_text(plan);
     let classes = plan
         .classes
@@ -73,6 +82,7 @@ fn text(plan: &Plan, proxies: &[Replica], activator: SocketAddr) -> String {
          metrics   http://{admin}/metrics\n\
          nodes     http://{activator}/\n\
          \n\
+         {wildcard}\
          Press Ctrl-C to stop.\n"
     )
 }
@@ -84,7 +94,7 @@ fn http_text(plan: &Plan) -> (String, String) {
     } else {
         "http"
     };
-    let url = |address| format!("{scheme}://{}", reachable(address));
+    let url = |address| format!("{scheme}://{}", plan.announced(address));
     let [s3, mirror] = plan.http_addresses().map(|address| address.map(url));
     let (mut usage, mut lines) = (String::new(), String::new());
     if let Some(url) = s3 {
@@ -116,7 +126,7 @@ fn http_text(plan: &Plan) -> (String, String) {
 
 /// Returns a line with `label` and `addresses`, or nothing if there are none.
 fn line(label: &str, addresses: impl Iterator<Item = SocketAddr>) -> String {
-    let addresses: Vec<String> = addresses.map(|it| reachable(it).to_string()).collect();
+    let addresses: Vec<String> = addresses.map(|it| it.to_string()).collect();
     if addresses.is_empty() {
         return String::new();
     }

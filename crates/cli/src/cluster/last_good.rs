@@ -39,6 +39,8 @@ impl LastGoodFiles {
             &plan.tiers.policy_file,
             &plan.tls.tls_cert_file,
             &plan.gateway.s3.s3_keys_file,
+            // It needs no copy, but the directory tells a proxy that an invalid file is not fatal.
+            &plan.tiers.preload_file,
         ];
         if files.iter().all(|it| it.is_none()) {
             return Ok(None);

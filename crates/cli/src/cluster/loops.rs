@@ -12,6 +12,7 @@ use std::{
 use anyhow::{Result, ensure};
 use infinicache_cache::Policies;
 use infinicache_engine::Code;
+use infinicache_origin::unescape_path;
 use infinicache_tiers::{TierMetrics, policy::KeyPolicy};
 use tokio::{net::lookup_host, time};
 use url::Url;
@@ -85,8 +86,8 @@ pub(super) async fn check(plan: &Plan, replicas: &[Replica]) -> Result<()> {
 
 fn uses_endpoint_variable(policy: &KeyPolicy) -> bool {
     let settings = &policy.origin_settings;
-    let credentials = settings.credentials_file.as_ref();
-    let credentials = credentials.and_then(|it| infinicache_host::text::read(it).ok());
+    let credentials = settings.credentials_file.as_deref().map(unescape_path);
+    let credentials = credentials.and_then(|it| infinicache_host::text::read(&it).ok());
     let names_endpoint = |text: &[u8]| {
         let text = String::from_utf8_lossy(text).to_uppercase();
         let mut lines = text.lines().filter(|it| !it.trim_start().starts_with('#'));

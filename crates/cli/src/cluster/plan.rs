@@ -8,7 +8,10 @@ use std::{
 
 use anyhow::{Context, Result};
 use infinicache_daemon::ByteSize;
-use infinicache_proxy::config::{GatewayOptions, TierOptions, TlsOptions};
+use infinicache_proxy::{
+    config::{GatewayOptions, TierOptions, TlsOptions},
+    config_file,
+};
 use infinicache_socket::shared::PortRole;
 
 use super::{access::AccessFiles, class::ClassPlan, replicas::Replica, test_options::TestOptions};
@@ -46,6 +49,8 @@ pub struct Plan {
     pub redis: SocketAddr,
     /// The address for health checks and metrics.
     pub admin: SocketAddr,
+    /// The IP address that clients are given for the proxies and the nodes.
+    pub announced_ip: IpAddr,
     /// The number of proxies.
     pub proxies: usize,
     /// The idle time after which the proxies are stopped.
@@ -75,22 +80,9 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Returns a warning if there are too few nodes for the configured code.
-    pub fn warning(&self) -> Option<String> {
-        let Self {
-            nodes,
-            data,
-            parity,
-            ..
-        } = self;
-        let width = data + parity;
-        (*nodes < width).then(|| {
-            let narrow = self.widest_data();
-            format!(
-                "{nodes} nodes are too few for the code {data}+{parity}, which requires {width}: \
-                 values will be encoded with at most {narrow}+{parity}"
-            )
-        })
+    /// Returns the address at which clients reach `listener`, which may have a wildcard.
+    pub(super) fn announced(&self, listener: SocketAddr) -> SocketAddr {
+        SocketAddr::new(self.announced_ip, listener.port())
     }
 
     /// Returns how many data chunks the largest values get: fewer than `data` with too few nodes.
@@ -147,6 +139,8 @@ impl Plan {
             .without(SECRET_FILE)
             .env("INFINICACHE_NODE_MEMORY", self.memory.0)
             .env("INFINICACHE_LISTEN_ADDRESS", "127.0.0.1")
+            .env("INFINICACHE_DIRECT_LISTEN", self.redis.ip())
+            .env("INFINICACHE_DIRECT_ADVERTISE", self.announced_ip)
             .env("INFINICACHE_DRAIN", format!("{}ms", drain.as_millis()))
             .env("INFINICACHE_SECRET", &self.secret)
             .env("INFINICACHE_LOG", &self.log);
@@ -168,6 +162,8 @@ impl Plan {
             .context("cannot start the proxy")?
             .without(SECRET_FILE)
             .without("INFINICACHE_ADVERTISE")
+            // The file has the flags of `up`, which differ from the proxy's.
+            .without(config_file::VARIABLE)
             .env("INFINICACHE_LISTEN", replica.redis)
             .env(
                 "INFINICACHE_NODE_LISTEN",
@@ -294,6 +290,7 @@ pub(super) mod tests {
             idle_window: Duration::from_millis(1500),
             redis: "0.0.0.0:6378".parse().unwrap(),
             admin: "0.0.0.0:6380".parse().unwrap(),
+            announced_ip: Ipv4Addr::LOCALHOST.into(),
             proxies: 1,
             hibernate_after: None,
             max_object_bytes: None,

@@ -9,7 +9,11 @@ use clap::{
 };
 use infinicache_daemon::{ByteSize, parse_duration};
 use infinicache_engine::Code;
-use infinicache_proxy::config::{GatewayOptions, TierOptions, TlsOptions};
+use infinicache_proxy::{
+    check_preload_file,
+    config::{GatewayOptions, TierOptions, TlsOptions},
+    config_file::ConfigFile,
+};
 use infinicache_tiers::kept;
 use infinicache_wire::Secret;
 use tokio::runtime::Builder;
@@ -35,6 +39,7 @@ Examples:
   infinicache up --password-file ./password
   infinicache up --bucket scratch --bucket models=s3://my-models
   infinicache up --mirror huggingface
+  infinicache up --config cache.yaml
 
 Exit status:
   0  stopped by a signal
@@ -46,6 +51,9 @@ Exit status:
 #[derive(Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Up {
+    #[command(flatten)]
+    file: ConfigFile,
+
     /// Number of nodes
     #[arg(long, env = "INFINICACHE_NODE_COUNT", default_value_t = 14)]
     nodes: usize,
@@ -134,7 +142,7 @@ pub struct Up {
     )]
     hibernate_after: Option<Duration>,
 
-    /// IP address to listen on; clients need no password unless one is configured
+    /// IP address to listen on, or 0.0.0.0 for all; clients need no password unless one is configured
     #[arg(
         long,
         env = "INFINICACHE_BIND",
@@ -200,7 +208,7 @@ impl Up {
         leash::die_with_parent()?;
         launcher::set_process_name();
         let plan = self.plan(log)?;
-        if let Some(warning) = plan.warning() {
+        for warning in cluster::warnings(&plan) {
             exit::notice(warning);
         }
         // Stay on the main thread: a child is killed when the thread that spawned it exits.
@@ -312,6 +320,7 @@ impl Up {
         self.check_classes()?;
         self.access.check()?;
         self.gateway.check(self.access.is_set())?;
+        check_preload_file(&self.tiers)?;
         self.tiers.extra_policies = self.gateway.policies();
         self.tiers.write_back = self.gateway.s3.write_back();
         self.tiers.drop_pages_when_idle = self.hibernate_after;
@@ -330,6 +339,7 @@ impl Up {
             idle_window: self.idle_window,
             redis: (self.bind, self.port).into(),
             admin: (self.bind, self.admin_port).into(),
+            announced_ip: cluster::announced_ip(self.bind),
             proxies: self.proxies,
             hibernate_after: self.hibernate_after,
             max_object_bytes: self.max_object_bytes,
@@ -372,12 +382,11 @@ mod tests {
     }
 
     #[test]
-    fn defaults_give_a_plan_without_warning() {
+    fn defaults_give_a_plan() {
         let plan = plan("").unwrap();
         assert_eq!((plan.nodes, plan.data, plan.parity), (14, 10, 2));
         assert_eq!(plan.redis.to_string(), "127.0.0.1:6378");
         assert_eq!(plan.memory, ByteSize(256 << 20));
-        assert_eq!(plan.warning(), None);
     }
 
     #[test]
@@ -407,12 +416,6 @@ mod tests {
     #[test]
     fn each_plan_gets_a_random_secret() {
         assert_ne!(plan("").unwrap().secret, plan("").unwrap().secret);
-    }
-
-    #[test]
-    fn too_few_nodes_for_a_stripe_warns() {
-        let plan = plan("--nodes 8").unwrap();
-        assert!(plan.warning().unwrap().contains("6+2"));
     }
 
     #[test]

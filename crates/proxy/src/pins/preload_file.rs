@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use infinicache_cache::TierOptions;
 use infinicache_host::text;
 use serde::Deserialize;
 
@@ -15,6 +16,19 @@ struct Entry {
     source: String,
     #[serde(default)]
     pin: bool,
+}
+
+/// Checks that `--preload-file` is valid, if it is set.
+///
+/// # Errors
+///
+/// Fails if the file is unreadable or invalid.
+pub fn check_preload_file(options: &TierOptions) -> Result<()> {
+    let Some(path) = &options.preload_file else {
+        return Ok(());
+    };
+    let entries = read(path).with_context(|| format!("--preload-file {}", path.display()));
+    entries.map(drop)
 }
 
 /// Never returns if there is a file.
@@ -30,5 +44,6 @@ pub(super) async fn follow(preloads: Preloads) {
 }
 
 fn read(path: &Path) -> Result<Vec<Entry>> {
-    Ok(serde_json::from_slice(&text::read(path)?)?)
+    let expected = r#"expected a JSON list such as [{"source": "models/", "pin": true}]"#;
+    serde_json::from_slice(&text::read(path)?).context(expected)
 }

@@ -10,7 +10,7 @@ use infinicache_platform::{
     witness::{FileWitness, Witness},
 };
 
-use crate::{Config, Predecessor};
+use crate::{Config, Predecessor, config_file::ConfigFile, host_ports};
 
 /// The maximum lease for a proxy with peers, which must wait for it to expire if the leader dies.
 const MAX_LEASE: Duration = Duration::from_secs(2);
@@ -21,6 +21,10 @@ const REBALANCE_IDLE: Duration = Duration::from_secs(5);
 /// The flags of a proxy, plus those for running as a replica.
 #[derive(Args, Clone, Debug)]
 pub struct ReplicaOptions {
+    /// The file with further flags.
+    #[command(flatten)]
+    pub file: ConfigFile,
+
     /// The proxy's configuration.
     #[command(flatten)]
     pub proxy: Config,
@@ -36,6 +40,7 @@ pub struct ReplicaOptions {
         long,
         env = "INFINICACHE_PEERS",
         value_delimiter = ',',
+        value_parser = host_ports::parse,
         value_name = "HOST:PORT"
     )]
     pub peers: Vec<String>,
