@@ -5,10 +5,11 @@
 
 use std::{
     collections::BTreeMap,
-    time::{Duration, SystemTime},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use bytes::Bytes;
+use infinicache_host::clock;
 use infinicache_wire::contents::{self as wire, ANY_REGISTRY, Scope};
 
 use crate::{
@@ -94,7 +95,8 @@ pub struct Eviction {
 
 impl Usage {
     fn from_wire(usage: &wire::Usage) -> Self {
-        let read_at = |idle| SystemTime::now().checked_sub(Duration::from_secs(idle));
+        let now = UNIX_EPOCH + Duration::from_millis(clock::unix_ms());
+        let read_at = |idle| now.checked_sub(Duration::from_secs(idle));
         Self {
             objects: usage.objects,
             bytes: usage.bytes,

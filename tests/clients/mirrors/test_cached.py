@@ -126,6 +126,8 @@ class Cached(Case):
         cache.warm("--pin", "models/llama-2/")
         for target in ("/ckpt/done/a", "/jobs/run/a"):
             self.assertEqual(fetch(cache.s3, target, method="PUT", body=bytes(9 * MIB)).status, 200)
+        self.assertEqual(fetch(cache.s3, "/ckpt/read/a", method="PUT", body=bytes(9 * MIB)).status, 200)
+        fetch(cache.s3, "/ckpt/read/a", headers={"Range": "bytes=0-0"})
         self.command("flush ckpt")
         self.assertEqual(fetch(cache.s3, "/ckpt/stuck/a", method="PUT", body=bytes(MIB)).status, 200)
 
@@ -134,6 +136,7 @@ class Cached(Case):
         self.assert_has(entries["models/"], kind="top_level", size=7)
         self.assert_has(entries["models/llama-2/"], pinned_bytes=MIB)
         self.assert_has(entries["ckpt/done/"], objects=1, cached_bytes=9 * MIB, unflushed_bytes=0, last_read=None)
+        self.assertIsNotNone(entries["ckpt/read/"]["last_read"])
         self.assert_has(entries["ckpt/stuck/"], objects=1, unflushed_bytes=MIB)
         self.assert_has(entries["jobs/run/"], only_copy_bytes=9 * MIB, last_read=None)
         self.page_with("ckpt/stuck/")

@@ -96,13 +96,9 @@ impl Hub {
         }
         if path == MIRROR_PATH && request.method == Method::GET {
             let query = request.uri.query().unwrap_or_default();
-            return Box::pin(cached::answer(
-                &self.access,
-                &self.files.storage,
-                query,
-                credentials,
-            ))
-            .await;
+            let answering = cached::answer(&self.access, &self.files.storage, query, credentials);
+            let answer = Box::pin(answering).await;
+            return answer.unwrap_or_else(|(status, message)| error(status, &message));
         }
         let route = Route::parse(path.trim_end_matches('/'));
         let operation = route.as_ref().map(|it| it.operation);

@@ -109,6 +109,10 @@ impl<'a> PrefixSums<'a> {
                 return;
             }
             let mut usage = usage::of_extents(self.metadata, origin, &self.retention);
+            // The head outlives its extents by a minute.
+            if usage.cached_bytes == 0 && origin.record.size > 0 {
+                return;
+            }
             if self.counted.insert(origin.record.id, ()).is_none() {
                 usage.objects = 1;
                 usage.bytes = origin.record.size;

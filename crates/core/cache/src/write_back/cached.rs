@@ -44,7 +44,15 @@ pub(super) async fn replace_cached(cache: &Cache, entry: &Entry) -> Result<(), E
         && !is_pool_stopping(cache)
         && let Some((record, written, attributes)) = describe(cache, &source, &entry.key, etag)
     {
-        adopt(&held, record, written, attributes).await;
+        let origin = adopt(&held, record, written, attributes).await;
+        // A read before the flush has marked only the entry, which is about to go.
+        let head = metadata.entry_object(&entry.key);
+        if head.is_some_and(|head| head.reference_bit().was_read())
+            && let Some(slice) = origin.slices_from(0).first()
+            && let Some(extent) = metadata.catalog.peek(slice.extent.key())
+        {
+            extent.reference_bit().mark_read();
+        }
     }
     Ok(())
 }

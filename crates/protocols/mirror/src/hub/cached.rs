@@ -11,7 +11,7 @@ use infinicache_http::Response;
 use infinicache_wire::contents::{Contents, EntryKind, Usage};
 use serde_json::json;
 
-use super::{error, request::HubRequest, route::Route};
+use super::{request::HubRequest, route::Route};
 use crate::{
     access::Access,
     credentials::{Caller, Credentials},
@@ -27,13 +27,13 @@ const SCHEME: &str = "hf://";
 const MAX_CHECKS: usize = 256;
 const CONCURRENCY: usize = 16;
 
-/// Answers a request with the parameters `name` and `path`.
+/// Answers a request with the parameters `name` and `path`, or returns the status and text of its error.
 pub(super) async fn answer(
     access: &Access,
     storage: &Storage,
     query: &str,
     credentials: Option<Credentials>,
-) -> Response {
+) -> Result<Response, (StatusCode, String)> {
     let parameter = |name: &str| {
         let mut all = url::form_urlencoded::parse(query.as_bytes());
         let value = all
@@ -43,12 +43,11 @@ pub(super) async fn answer(
     };
     let name = parameter("name");
     if !name.starts_with(SCHEME) {
-        return error(StatusCode::BAD_REQUEST, "name must start with hf://");
+        return Err((StatusCode::BAD_REQUEST, "name must start with hf://".into()));
     }
-    let mut contents = match storage.contents(name, parameter("path")).await {
-        Ok(contents) => contents,
-        Err(failure) => return error(StatusCode::SERVICE_UNAVAILABLE, &failure.to_string()),
-    };
+    let listed = storage.contents(name, parameter("path")).await;
+    let mut contents =
+        listed.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?;
     let allowed = allowed_models(access, &contents, credentials.as_ref()).await;
     let all = contents.entries.len();
     contents.entries.retain(|entry| match &entry.private_model {
@@ -60,7 +59,7 @@ pub(super) async fn answer(
     }
     let mut response = reply::json(StatusCode::OK, &json!(contents));
     reply::set(&mut response, "cache-control", "no-store");
-    response
+    Ok(response)
 }
 
 async fn allowed_models(

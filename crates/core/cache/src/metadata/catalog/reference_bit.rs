@@ -64,6 +64,11 @@ impl ReferenceBit {
         self.was_read.store(false, Relaxed);
     }
 
+    /// Makes the last use count as a read, without changing the order of eviction.
+    pub(crate) fn mark_read(&self) {
+        self.was_read.store(true, Relaxed);
+    }
+
     pub(crate) fn was_read(&self) -> bool {
         self.was_read.load(Relaxed)
     }
