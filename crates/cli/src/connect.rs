@@ -22,6 +22,7 @@ use infinicache_client::{
 use infinicache_daemon::{parse_duration, read_secret_file};
 use infinicache_engine::Error;
 use infinicache_host::text::unquote;
+use infinicache_mirror::warm::{Logins, WarmError, Warmer};
 use infinicache_remote::{Address, Login, ProxySet};
 use infinicache_wire::LinkEncryption;
 
@@ -49,9 +50,9 @@ pub struct Servers {
     ///
     /// HOST:PORT, the http:// or https:// URL of the S3 port or the mirror, or a URL as in REDIS_URL:
     /// `redis://[USER:PASSWORD@]HOST[:PORT][/DB]`, or rediss:// for TLS. With a comma-separated list of
-    /// Redis ports, keys are sharded over several caches. If the default port is closed, AWS_ENDPOINT_URL is
-    /// tried. The access key for buckets is INFINICACHE_ACCESS_KEY_ID with INFINICACHE_SECRET_ACCESS_KEY,
-    /// or else the AWS_ variables.
+    /// Redis ports, keys are sharded over several caches. If the default port is closed,
+    /// INFINICACHE_MIRROR_URL or AWS_ENDPOINT_URL is tried. The access key for buckets is
+    /// INFINICACHE_ACCESS_KEY_ID with INFINICACHE_SECRET_ACCESS_KEY, or else the AWS_ variables.
     #[arg(
         long = "server",
         env = "INFINICACHE_SERVERS",
@@ -278,6 +279,17 @@ impl Servers {
             Some(token) => options.hub_token(token),
             None => options,
         })
+    }
+
+    /// Returns a client that makes the mirror at `url` fetch files.
+    ///
+    /// # Errors
+    ///
+    /// If the URL is invalid.
+    pub fn warmer(&self, url: &str, logins: Logins) -> Result<Warmer, WarmError> {
+        let bundle = env::var_os("AWS_CA_BUNDLE").filter(|file| !file.is_empty());
+        let authorities = self.ca_file.clone().or(bundle.map(PathBuf::from));
+        Warmer::with_authorities(url, logins, authorities.as_deref())
     }
 
     /// Returns the flags for the cache whose mirror is at `url`: the given address, or else that URL.

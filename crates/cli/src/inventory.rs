@@ -154,7 +154,7 @@ pub async fn mirror(servers: &Servers) -> Result<Warmer> {
         hub: header.transpose().map_err(invalid)?,
         registry: None,
     };
-    Ok(Warmer::new(&servers.mirror_url().await?, logins)?)
+    Ok(servers.warmer(&servers.mirror_url().await?, logins)?)
 }
 
 fn add_private(inventory: &mut Inventory, mut contents: Contents) {

@@ -145,7 +145,14 @@ impl Warm {
                 };
                 count = self
                     .mirrored
-                    .warm(&mirror_url, &room, &artifacts, self.concurrency, self.quiet)
+                    .warm(
+                        &self.servers,
+                        &mirror_url,
+                        &room,
+                        &artifacts,
+                        self.concurrency,
+                        self.quiet,
+                    )
                     .await?;
                 Ok(())
             })?;

@@ -64,8 +64,9 @@ impl Server {
     pub(super) fn by_default() -> &'static Self {
         static CHOSEN: OnceLock<Server> = OnceLock::new();
         CHOSEN.get_or_init(|| {
-            let endpoint = env::var("AWS_ENDPOINT_URL").ok();
-            let endpoint = endpoint.and_then(|url| Self::parse_url(url.trim()).ok());
+            // For a cache without buckets, the operator's Secret has only the mirror.
+            let url_in = |name| Self::parse_url(env::var(name).ok()?.trim()).ok();
+            let endpoint = url_in("INFINICACHE_MIRROR_URL").or_else(|| url_in("AWS_ENDPOINT_URL"));
             let is_open =
                 || TcpStream::connect_timeout(&DEFAULT_SERVER, Duration::from_secs(1)).is_ok();
             match endpoint {

@@ -237,7 +237,7 @@ mod tests {
         for (headers, expected) in [
             (vec![id], Some(Api::S3)),
             (vec![id, ("server", "envoy")], Some(Api::S3)),
-            (vec![id, ("x-amz-id-2", "dd9025ba")], None),
+            (vec![id, ("x-amz-id-2", "dd902511")], None),
             (vec![("x-amz-request-id", "tx00000a1b2c3d4e")], None),
             (
                 vec![("content-security-policy", "sandbox")],

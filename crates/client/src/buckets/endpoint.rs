@@ -68,6 +68,8 @@ pub(super) enum Endpoint {
         site: Site,
         /// True while a URL is taken for the right port, which saves a request.
         is_assumed: AtomicBool,
+        /// True if the URL is used as it is unless the server proves to be another port of a cache.
+        is_trusted: bool,
         found: OnceCell<Site>,
     },
     /// The mirror that follows from the addresses of a cache.
@@ -76,8 +78,10 @@ pub(super) enum Endpoint {
 
 impl Endpoint {
     pub(super) fn new(site: Site, options: &BucketOptions) -> Self {
+        let is_trusted = site.is_http && !options.requires_cache;
         Self::Given {
-            is_assumed: (site.is_http && !options.requires_cache).into(),
+            is_assumed: is_trusted.into(),
+            is_trusted,
             site,
             found: OnceCell::new(),
         }
@@ -97,8 +101,14 @@ impl Endpoint {
             Self::Given {
                 site, is_assumed, ..
             } if is_assumed.load(Relaxed) => Ok((site.clone(), true)),
-            Self::Given { site, found, .. } => {
-                let found = found.get_or_try_init(|| Box::pin(find_gateway(site, addresses)));
+            Self::Given {
+                site,
+                found,
+                is_trusted,
+                ..
+            } => {
+                let found =
+                    found.get_or_try_init(|| Box::pin(find_gateway(site, *is_trusted, addresses)));
                 Ok((found.await?.clone(), false))
             }
         }
@@ -112,9 +122,14 @@ impl Endpoint {
     }
 }
 
-async fn find_gateway(site: &Site, addresses: &Addresses) -> Result<Site, Error> {
+async fn find_gateway(site: &Site, is_trusted: bool, addresses: &Addresses) -> Result<Site, Error> {
     let dialer = &addresses.dialer;
-    let server = dialer.identify(site).await?;
+    let server = match dialer.identify(site).await {
+        // An ingress may refuse the question, and still pass on requests for objects.
+        Ok(Server::Other(_)) if is_trusted => return Ok(site.clone()),
+        Err(error) if is_trusted && !error.is_retryable() => return Ok(site.clone()),
+        server => server?,
+    };
     // Beside a forwarded Redis port, a given URL is more reliable than the server's own number.
     if let Server::Cache {
         api: Api::Redis,

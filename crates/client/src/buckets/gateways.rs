@@ -15,8 +15,11 @@ use futures_util::{
     StreamExt, TryStreamExt,
     stream::{self, BoxStream},
 };
-use http::{HeaderMap, HeaderValue, StatusCode};
-use hyper::{body::Frame, client::conn::http1};
+use http::{HeaderMap, HeaderValue};
+use hyper::{
+    body::{Frame, Incoming},
+    client::conn::http1,
+};
 use hyper_util::rt::TokioIo;
 use infinicache_engine::Budget;
 use infinicache_host::{clock, random, task};
@@ -77,6 +80,7 @@ pub(super) struct Gateways {
     idle: Arc<Mutex<Vec<(Connection, Instant)>>>,
     permits: Arc<Semaphore>,
     has_connected: AtomicBool,
+    has_had_response: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -127,6 +131,7 @@ impl Gateways {
             idle: Arc::default(),
             permits: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
             has_connected: AtomicBool::new(false),
+            has_had_response: AtomicBool::new(false),
         })
     }
 
@@ -244,9 +249,40 @@ impl Gateways {
         })
     }
 
+    /// Returns the response from `site`, unless the URL of the `unconfirmed` endpoint seems to name the Redis port or
+    /// the mirror. The retry then asks that for the S3 port.
+    fn check_port(
+        &self,
+        site: &Site,
+        unconfirmed: Option<usize>,
+        result: hyper::Result<http::Response<Incoming>>,
+    ) -> Result<http::Response<Incoming>, Error> {
+        let Some(endpoint) = unconfirmed.map(|index| &self.endpoints[index]) else {
+            return result.map_err(broken);
+        };
+        let error = match result {
+            Ok(response) => {
+                let server = Server::of_response(site.port, response.status(), response.headers());
+                if server.api() != Some(Api::Mirror) {
+                    self.has_had_response.store(true, Relaxed);
+                    return Ok(response);
+                }
+                misdirected(site)
+            }
+            Err(error) if self.has_had_response.load(Relaxed) => return Err(broken(error)),
+            Err(error) if error.is_parse() => misdirected(site),
+            // A Redis port hangs up on HTTP, but so does a gateway that fails, after which the outcome is unknown.
+            Err(error) => broken(error),
+        };
+        endpoint.stop_assuming();
+        Err(error)
+    }
+
     /// Returns the message for a response that shows its server to be no cache, and reports the first such one.
-    fn check_server(&self, site: &Site, server: Server, headers: &HeaderMap) -> Option<String> {
-        let Server::Other(status) = server else {
+    fn check_server(&self, site: &Site, response: &http::Response<Incoming>) -> Option<String> {
+        let headers = response.headers();
+        let Server::Other(status) = Server::of_response(site.port, response.status(), headers)
+        else {
             return None;
         };
         // An ingress or a doorman may refuse a request for a cache, but neither serves objects or S3's errors.
@@ -330,40 +366,13 @@ impl Checkout<'_> {
         let result = loop {
             let remaining = deadline.saturating_sub(clock::now() - *progress_at.lock());
             match time::timeout(remaining, &mut sending).await {
-                Ok(Err(error)) if error.is_parse() && unconfirmed.is_some() => break Ok(None),
-                Ok(result) => break result.map(Some).map_err(broken),
+                Ok(result) => break gateways.check_port(&connection.site, unconfirmed, result),
                 Err(_) if remaining.is_zero() => break Err(timed_out()),
                 Err(_) => {}
             }
         };
-        let site = &connection.site;
-        let result = result.and_then(|response| {
-            let recognized = response.map(|it| {
-                (
-                    Server::of_response(site.port, it.status(), it.headers()),
-                    it,
-                )
-            });
-            match (recognized, unconfirmed) {
-                (Some((server, response)), _)
-                    if unconfirmed.is_none() || server.api() != Some(Api::Mirror) =>
-                {
-                    Ok((
-                        gateways.check_server(site, server, response.headers()),
-                        response,
-                    ))
-                }
-                // The URL names the mirror or the Redis port.
-                (_, endpoint) => {
-                    endpoint.inspect(|index| gateways.endpoints[*index].stop_assuming());
-                    Err(misdirected(site))
-                }
-            }
-        });
         // The retry needs a new connection, which may lead to another gateway.
-        let is_healthy = result
-            .as_ref()
-            .is_ok_and(|(_, response)| response.status() != StatusCode::SERVICE_UNAVAILABLE);
+        let is_healthy = result.as_ref().is_ok_and(|it| it.status() != 503);
         if !is_healthy {
             gateways
                 .idle
@@ -371,7 +380,8 @@ impl Checkout<'_> {
                 .retain(|it| it.0.host != connection.host);
         }
         let idle = gateways.idle.clone();
-        let (other_server, response) = result?;
+        let response = result?;
+        let other_server = gateways.check_server(&connection.site, &response);
         Ok(Response::new(response, other_server, deadline, move || {
             idle.lock()
                 .extend(is_healthy.then_some((connection, clock::now())));

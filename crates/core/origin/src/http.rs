@@ -5,6 +5,7 @@
 use std::{
     env, fmt, io,
     net::{Ipv4Addr, Ipv6Addr},
+    path::Path,
     pin::Pin,
     str::FromStr,
     sync::{Arc, LazyLock},
@@ -47,8 +48,13 @@ use crate::{
 const AGENT: &str = concat!("infinicache/", env!("CARGO_PKG_VERSION"));
 
 /// The TLS configuration, which trusts the system's CA certificates or those in `SSL_CERT_FILE`.
-static TLS: LazyLock<ClientConfig> = LazyLock::new(|| {
+static TLS: LazyLock<ClientConfig> = LazyLock::new(|| tls_config(None));
+
+/// Returns a configuration that also trusts the CA certificates in the file `authorities`.
+fn tls_config(authorities: Option<&Path>) -> ClientConfig {
     let mut roots = RootCertStore::empty();
+    let further = rustls_native_certs::load_certs_from_paths(authorities, None);
+    roots.add_parsable_certificates(further.certs);
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     if roots.is_empty() {
         tracing::warn!(
@@ -62,7 +68,7 @@ static TLS: LazyLock<ClientConfig> = LazyLock::new(|| {
         .expect("ring has ciphers for the default versions")
         .with_root_certificates(roots)
         .with_no_client_auth()
-});
+}
 
 /// The URL of an HTTP proxy, or `none` for direct connections. `Display` and `Debug` hide its
 /// credentials.
@@ -122,6 +128,15 @@ pub struct HttpPool {
 impl HttpPool {
     /// Creates a pool. Without `proxy`, it uses `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`.
     pub fn new(proxy: Option<&Proxy>) -> Self {
+        Self::with_tls(proxy, TLS.clone())
+    }
+
+    /// Creates a pool that also trusts the CA certificates in the file `authorities`.
+    pub fn trusting(authorities: Option<&Path>) -> Self {
+        Self::with_tls(None, tls_config(authorities))
+    }
+
+    fn with_tls(proxy: Option<&Proxy>, tls: ClientConfig) -> Self {
         let variable = |name: &str| {
             let value = env::var(name).ok().filter(|it| !it.is_empty());
             value.unwrap_or_else(|| env::var(name.to_ascii_lowercase()).unwrap_or_default())
@@ -142,7 +157,7 @@ impl HttpPool {
         tcp.enforce_http(false);
         let proxies = Arc::new(proxies.build());
         let connector = Connector { tcp, proxies };
-        let tls = HttpsConnectorBuilder::new().with_tls_config(TLS.clone());
+        let tls = HttpsConnectorBuilder::new().with_tls_config(tls);
         let tls = tls.https_or_http().enable_http1();
         let align: Align = |io| TokioIo::new(Aligned::new(TokioIo::new(io)));
         let client = Client::builder(TokioExecutor::new())

@@ -9,7 +9,7 @@ mod gguf;
 mod item;
 mod pinned;
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 
 use http::{
     HeaderMap, HeaderValue,
@@ -79,11 +79,24 @@ impl Warmer {
     /// # Errors
     ///
     /// Fails if the URL is invalid.
-    pub fn new(url: &str, mut logins: Logins) -> Result<Self, WarmError> {
+    pub fn new(url: &str, logins: Logins) -> Result<Self, WarmError> {
+        Self::with_authorities(url, logins, None)
+    }
+
+    /// Like [`Self::new`], but also trusts the CA certificates in the file `authorities`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the URL is invalid.
+    pub fn with_authorities(
+        url: &str,
+        mut logins: Logins,
+        authorities: Option<&Path>,
+    ) -> Result<Self, WarmError> {
         for login in logins.hub.iter_mut().chain(&mut logins.registry) {
             login.set_sensitive(true);
         }
-        let client = Client::new(url)?;
+        let client = Client::new(url, authorities)?;
         Ok(Self { client, logins })
     }
 

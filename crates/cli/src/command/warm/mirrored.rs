@@ -8,9 +8,10 @@ use clap::Args;
 use hyper::header::HeaderValue;
 use infinicache_engine::Error;
 use infinicache_host::text::unquote;
-use infinicache_mirror::warm::{Artifact, Logins, WarmError, Warmer};
+use infinicache_mirror::warm::{Artifact, Logins, WarmError};
 
 use crate::{
+    connect::Servers,
     directory::batch::{Batch, Concurrency, with_retries},
     exit::ExitReason,
     progress::Progress,
@@ -29,6 +30,7 @@ impl Mirrored {
     /// Fetches `artifacts`, and returns the number of their files.
     pub(super) async fn warm(
         &self,
+        servers: &Servers,
         mirror_url: &str,
         room: &Room,
         artifacts: &[Artifact],
@@ -40,7 +42,7 @@ impl Mirrored {
             registry: login("INFINICACHE_REGISTRY_AUTH", "USER:PASSWORD", basic)?,
         };
         let invalid = |error| ExitReason::Invalid(format!("--mirror-url: {error}"));
-        let warmer = Warmer::new(mirror_url, logins).map_err(invalid)?;
+        let warmer = servers.warmer(mirror_url, logins).map_err(invalid)?;
         let mut items = Vec::new();
         for artifact in artifacts {
             let what = || format!("cannot warm {artifact} through {}", unquote(mirror_url));

@@ -1,6 +1,6 @@
 //! Sends requests to a mirror port, or to the mirrors of this process.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{io, path::Path, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -81,11 +81,11 @@ pub(super) enum Client {
 }
 
 impl Client {
-    pub(super) fn new(url: &str) -> Result<Self, WarmError> {
+    pub(super) fn new(url: &str, authorities: Option<&Path>) -> Result<Self, WarmError> {
         let expected =
             "expected a URL such as http://127.0.0.1:9001, without credentials or a query";
         let url = base_url(url).ok_or(WarmError::Invalid(expected))?;
-        Ok(Self::Remote(HttpPool::new(None), url))
+        Ok(Self::Remote(HttpPool::trusting(authorities), url))
     }
 
     async fn exchange(
