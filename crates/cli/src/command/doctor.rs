@@ -33,6 +33,10 @@ reachable and rejects the request.";
 #[derive(Args)]
 #[command(after_help = exit::help(EXAMPLES), mut_arg("db", |db| db.hide(true)))]
 pub struct Doctor {
+    // This comes first, because each later field removes its flag from the matches.
+    #[command(flatten)]
+    typed: Typed,
+
     /// What to read: hf://OWNER/NAME[@REVISION], or a bucket's prefix or object
     #[arg(value_name = "NAME")]
     target: Option<Key>,
@@ -46,9 +50,6 @@ pub struct Doctor {
 
     #[command(flatten)]
     cluster: Cluster,
-
-    #[command(flatten)]
-    typed: Typed,
 }
 
 /// Which kinds of flags are on the command line. Variables do not count, because other programs set them too.

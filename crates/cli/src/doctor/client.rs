@@ -12,11 +12,7 @@ use super::{
     finding::{Finding, Level},
     reading::{self, Subject},
 };
-use crate::{
-    connect::Servers,
-    exit::{self, ExitReason},
-    human,
-};
+use crate::{connect::Servers, exit::ExitReason, human};
 
 /// How long a failed request is retried. A program would wait longer for an origin, but a person wants the error.
 const RETRY_WAIT: Duration = Duration::from_secs(1);
@@ -25,6 +21,9 @@ const RETRY_WAIT: Duration = Duration::from_secs(1);
 const MAX_BUCKETS: usize = 256;
 
 const ADDRESS_ADVICE: &str = "start the cache with `infinicache up`, or give its address with --server or INFINICACHE_SERVERS";
+
+const REDIS_ADVICE: &str =
+    "only the Redis port shows the nodes: give its address, and its password if it has one";
 
 const KEY_ADVICE: &str =
     "set INFINICACHE_ACCESS_KEY_ID and INFINICACHE_SECRET_ACCESS_KEY to a key of this cache";
@@ -49,11 +48,16 @@ pub async fn as_client(servers: &Servers, name: Option<&Name>) -> Result<Vec<Fin
     let (mut findings, mut origins) = match servers.proxies().await {
         Ok(proxies) => (pools(&proxies).await, failing_origins(&proxies).await),
         Err(error) => {
-            let finding = without_redis(servers, &client, &error).await;
-            if finding.level == Level::Bad {
-                return Ok(vec![finding]);
+            // A client of buckets and models does not need the Redis port.
+            let found = format!("{error:#}");
+            let is_model = matches!(subject, Some(Subject::Repository(_)));
+            if !is_model && client.has_gateway().await.is_err() {
+                return Ok(vec![Finding::bad("cache", found, ADDRESS_ADVICE)]);
             }
-            (vec![finding], Vec::new())
+            (
+                vec![Finding::unknown("nodes", found, REDIS_ADVICE)],
+                Vec::new(),
+            )
         }
     };
     if let Some(subject) = subject {
@@ -76,20 +80,6 @@ pub async fn as_client(servers: &Servers, name: Option<&Name>) -> Result<Vec<Fin
     let advice = "name a model or a prefix: `infinicache doctor hf://OWNER/NAME` or `infinicache doctor BUCKET/PREFIX`";
     findings.push(Finding::unknown("speed", "not measured", advice));
     Ok(findings)
-}
-
-/// Explains the `error` of the Redis port, which a client of buckets and models does not need.
-async fn without_redis(servers: &Servers, client: &BucketClient, error: &anyhow::Error) -> Finding {
-    let found = format!("{error:#}");
-    if client.has_gateway().await.is_ok() {
-        let advice = "only the Redis port shows the nodes: give its address, and --password-file if it has a password";
-        return Finding::unknown("nodes", found, advice);
-    }
-    let advice = match exit::status(error) {
-        exit::REFUSED if servers.has_login() => "check the address and the password",
-        _ => ADDRESS_ADVICE,
-    };
-    Finding::bad("cache", found, advice)
 }
 
 async fn pools(proxies: &ProxySet) -> Vec<Finding> {

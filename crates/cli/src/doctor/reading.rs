@@ -48,7 +48,6 @@ impl Subject {
     async fn files(&self, client: &BucketClient) -> Result<Files, Error> {
         match self {
             Self::Repository(repository) => {
-                client.check_mirror().await?;
                 let token = hub_token();
                 let mut options = DirectoryOptions::default();
                 if let Some(token) = &token {
@@ -123,6 +122,13 @@ pub(super) fn describe(error: Error) -> String {
 
 /// Returns the findings about the origin, the access and the speed of `subject`.
 pub(super) async fn check(client: &BucketClient, subject: &Subject) -> Vec<Finding> {
+    if matches!(subject, Subject::Repository(_))
+        && let Err(error) = client.check_mirror().await
+    {
+        let advice =
+            "check that the cache runs with --mirror, and its address or that of the mirror";
+        return vec![Finding::bad("mirror", describe(error), advice)];
+    }
     let files = match subject.files(client).await {
         Ok(files) => files,
         Err(error) => return vec![subject.failure(error)],
