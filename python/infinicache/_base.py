@@ -27,7 +27,8 @@ def strip_scheme(path: str) -> str:
     if path[: len(SCHEME)].lower() == SCHEME:
         return path[len(SCHEME) :]
     if ":" in path.partition("/")[0]:
-        raise ValueError(f"{path!r}: expected BUCKET/KEY or {SCHEME}BUCKET/KEY")
+        hint = "; for a model of a hub, write hf://OWNER/NAME" if path.lower().startswith("http") else ""
+        raise ValueError(f"{path!r}: expected BUCKET/KEY or {SCHEME}BUCKET/KEY{hint}")
     return path
 
 
@@ -60,8 +61,8 @@ class BaseClient:
         """Creates a client, which connects on first use.
 
         Args:
-            servers: Addresses of one cache, as a list or with commas: `HOST:PORT` of its Redis port, or the URL of
-                its S3 port. Defaults to `INFINICACHE_SERVERS`, then `AWS_ENDPOINT_URL`, then `127.0.0.1:6378`.
+            servers: Addresses of one cache, as a list or with commas: `HOST:PORT` or the URL of any of its ports.
+                Defaults to `INFINICACHE_SERVERS`, then `AWS_ENDPOINT_URL`, then `127.0.0.1:6378`.
             access_key_id: Defaults to `INFINICACHE_ACCESS_KEY_ID`, then `AWS_ACCESS_KEY_ID`. Without a key, requests
                 are anonymous.
             secret_access_key: Defaults to `INFINICACHE_SECRET_ACCESS_KEY` or `AWS_SECRET_ACCESS_KEY`, whichever
@@ -72,7 +73,7 @@ class BaseClient:
             fallback: The URL for each bucket, and under the name `hf` for the mirror, from which models and checkpoints
                 are loaded while the cache is unreachable. Defaults to `INFINICACHE_FALLBACK`, which is `NAME=URL,...`.
             mirror_url: The mirror for `hf://` models. Defaults to `INFINICACHE_MIRROR_URL`, then `HF_ENDPOINT`, then
-                `http://127.0.0.1:9001`.
+                the one that the cache names.
             hf_token: The token for those. Defaults to `HF_TOKEN`, then that of `hf auth login`.
         """
         if servers is None:
@@ -94,10 +95,10 @@ class BaseClient:
 
     def __setstate__(self, settings: tuple[Any, ...]) -> None:
         self._settings = settings
-        addresses, key, self._ca_file, timeout_ms, *newer = settings
+        self._addresses, key, self._ca_file, timeout_ms, *newer = settings
         self._timeout: float = timeout_ms / 1000
         self._sources: Sources = newer[0] if newer else Sources()
-        self._connection = Connection(addresses, key, self._ca_file, timeout_ms)
+        self._connection = Connection(self._addresses, key, self._ca_file, timeout_ms)
 
     def _stat(self, path: str) -> Operation[ObjectInfo]:
         return self._connection.stat(strip_scheme(path))

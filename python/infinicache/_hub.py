@@ -47,7 +47,8 @@ class CommitClient(Client):
         self._paths = {f"{commit.root}/{name}" for name in commit.names}
         timeout_ms = round(client._timeout * 1000)
         sources = client._sources
-        self._connection = Connection([mirror_url(sources)], None, client._ca_file, timeout_ms, hub_token(sources))
+        mirror = mirror_url(sources), hub_token(sources)
+        self._connection = Connection(client._addresses, None, client._ca_file, timeout_ms, mirror)
         if HUB in sources.fallback:
             origin = _HubOrigin(client, commit)
             self._connection = _fallback.FailoverClient(self, origin, commit.is_from_fallback)._connection

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import errno
 from collections.abc import Callable, Generator, Iterable
@@ -17,7 +18,7 @@ from ._client import Client, or_default
 from ._group import Group
 from ._model_files import choose, find_tensors
 from ._safetensors_header import Unsupported
-from ._settings import is_hub_url
+from ._settings import HUB_SCHEME, is_hub_url
 from ._source import Source
 from ._stream import fill_together, iterate
 from ._tensors import Read, Stored, allocate
@@ -31,6 +32,19 @@ def agree(path: str, variant: str | None, ranks: Group) -> str:
     if ranks.once(lambda: (path, variant)) != (path, variant):
         raise ValueError(f"{path}: all ranks of the group must name the same model")
     return path
+
+
+def _suggest_hub(client: Client, path: str, error: Exception) -> None:
+    """Adds a hint to `error`, unless `path` is in a bucket that `client` may read."""
+    with contextlib.suppress(OSError, ValueError):
+        if path.partition("/")[0] in client.buckets():
+            return
+    hint = f"; for a model of a hub, write {HUB_SCHEME}{path}"
+    if isinstance(error, OSError):
+        error.strerror = f"{error.strerror}{hint}"
+        error.args = error.errno, error.strerror
+    else:
+        error.args = (f"{error}{hint}",)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -56,8 +70,12 @@ class Model:
             reader = for_load(settings, path)
         try:
             file = ranks.once(lambda: choose(reader, path, variant))
-        except PermissionError as error:
-            raise PermissionError(errno.EACCES, _hub.REFUSED, name) if is_hub_url(name) else error from None
+        except (FileNotFoundError, PermissionError, ValueError) as error:
+            if not is_hub_url(name):
+                _suggest_hub(settings, path, error)
+            elif isinstance(error, PermissionError):
+                raise PermissionError(errno.EACCES, _hub.REFUSED, name) from None
+            raise
         return cls(reader, ranks, ranks.once(lambda: find_tensors(reader, file)))
 
     def load(self, select: Select | None) -> dict[str, torch.Tensor]:

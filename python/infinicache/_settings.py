@@ -61,9 +61,9 @@ def is_hub_url(path: object) -> bool:
     return isinstance(path, str) and path.lower().startswith(HUB_SCHEME)
 
 
-def mirror_url(sources: Sources) -> str:
-    url = sources.mirror_url or variable("INFINICACHE_MIRROR_URL") or variable("HF_ENDPOINT")
-    return url or "http://127.0.0.1:9001"
+def mirror_url(sources: Sources) -> str | None:
+    """Returns the mirror's URL, or None if the library is to ask the cache for it."""
+    return sources.mirror_url or variable("INFINICACHE_MIRROR_URL") or variable("HF_ENDPOINT")
 
 
 def hub_token(sources: Sources) -> str | None:

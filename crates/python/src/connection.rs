@@ -70,6 +70,8 @@ impl WriteOptions {
 pub(crate) struct Connection {
     servers: Vec<String>,
     options: BucketOptions,
+    /// Set if the client reads from the mirror: its URL, unless the cache names it, and the hub's token.
+    mirror: Option<(Option<String>, Option<String>)>,
     client: Mutex<ProcessLocal<BucketClient>>,
 }
 
@@ -78,7 +80,10 @@ impl Connection {
         let create = || {
             let runtime = runtime(py)?;
             let _entered = runtime.enter();
-            let client = self.options.clone().build(&self.servers);
+            let mut client = self.options.clone().build(&self.servers);
+            if let Some((url, token)) = &self.mirror {
+                client = client.and_then(|cache| cache.mirror(url.as_deref(), token.as_deref()));
+            }
             client.map_err(|it| PyValueError::new_err(describe(&it)))
         };
         self.client.lock().get_or_create(create).cloned()
@@ -109,24 +114,22 @@ fn invalid_path(path: &str) -> PyErr {
 #[pymethods]
 impl Connection {
     #[new]
-    #[pyo3(signature = (servers, access_key, ca_file, timeout_ms, token = None))]
+    #[pyo3(signature = (servers, access_key, ca_file, timeout_ms, mirror = None))]
     fn new(
         servers: Vec<String>,
         access_key: Option<(String, String)>,
         ca_file: Option<PathBuf>,
         timeout_ms: u32,
-        token: Option<String>,
+        mirror: Option<(Option<String>, Option<String>)>,
     ) -> Self {
         let timeout = Duration::from_millis(timeout_ms.into());
         let mut options = BucketOptions::default()
             .budget(BUDGET_BYTES)
+            .on_other_server(slow_path::record_other_server)
             .deadline(timeout)
             .failover_wait(timeout.min(MAX_FAILOVER_WAIT));
         if let Some((id, secret)) = access_key {
             options = options.access_key(id, secret);
-        }
-        if let Some(token) = token {
-            options = options.bearer_token(token);
         }
         if let Some(file) = ca_file {
             options = options.authorities(file);
@@ -134,6 +137,7 @@ impl Connection {
         Self {
             servers,
             options,
+            mirror,
             client: Mutex::new(ProcessLocal::EMPTY),
         }
     }

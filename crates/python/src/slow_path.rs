@@ -1,11 +1,14 @@
-//! Warns once in each process if it cannot reach the nodes.
+//! Warns once in each process if it cannot reach the nodes, and once for each client that reaches no cache at all.
 
 use std::{
-    ffi::CStr,
+    ffi::{CStr, CString},
+    mem,
     sync::atomic::{AtomicBool, Ordering::Relaxed},
+    time::Duration,
 };
 
 use infinicache_client::Bucket;
+use parking_lot::Mutex;
 use pyo3::{exceptions::PyRuntimeWarning, prelude::*};
 
 const WARNING: &CStr = c"infinicache cannot reach the cache's nodes, so all bytes pass through its gateway, which is \
@@ -13,6 +16,17 @@ const WARNING: &CStr = c"infinicache cannot reach the cache's nodes, so all byte
 
 static IS_SLOW: AtomicBool = AtomicBool::new(false);
 static HAS_WARNED: AtomicBool = AtomicBool::new(false);
+
+/// The messages about other servers that Python has not seen yet.
+static OTHER_SERVERS: Mutex<Vec<CString>> = Mutex::new(Vec::new());
+
+/// Records that a client's server is no cache. It needs no GIL.
+pub(crate) fn record_other_server(message: &str) {
+    let message = format!("{message}; this client bypasses the cache");
+    if let Some(mut due) = OTHER_SERVERS.try_lock_for(Duration::from_millis(100)) {
+        due.extend(CString::new(message));
+    }
+}
 
 /// Records how the transfers of `bucket` have gone. It needs no GIL.
 pub(crate) fn observe(bucket: &Bucket) {
@@ -25,8 +39,13 @@ pub(crate) fn record(found_nodes_unreachable: bool) {
     }
 }
 
-/// Issues the warning if it is due.
+/// Issues the warnings that are due.
 pub(crate) fn warn(py: Python<'_>) -> PyResult<()> {
+    // A forked process inherits the lock in any state, so it must not wait for it.
+    let messages = OTHER_SERVERS.try_lock().map(|mut due| mem::take(&mut *due));
+    for message in messages.unwrap_or_default() {
+        PyErr::warn(py, &py.get_type::<PyRuntimeWarning>(), &message, 1)?;
+    }
     if IS_SLOW.load(Relaxed) && !HAS_WARNED.swap(true, Relaxed) {
         PyErr::warn(py, &py.get_type::<PyRuntimeWarning>(), WARNING, 1)?;
     }
