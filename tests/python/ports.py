@@ -40,7 +40,7 @@ def start(buckets: list[str], flags: str = "", **variables: str) -> Iterator[Ful
             yield Full(hub, cache, cache.address, cache.url.removeprefix("http://"), f"127.0.0.1:{port}")
 
 
-def command(*arguments: str, status: int = 0, **variables: str) -> str:
+def command(*arguments: str, status: object = 0, **variables: str) -> str:
     """Runs the command, and returns both of its outputs."""
     environment = os.environ | variables
     done = subprocess.run([BINARY, *arguments], env=environment, capture_output=True, text=True, timeout=TIMEOUT)
