@@ -17,5 +17,6 @@ mod state;
 pub(crate) use self::{
     guard::Guard,
     refusal::{refusal, storage},
+    room::nodes_for_shrinking,
     state::{is_expected, may_hold_data, size_in},
 };

@@ -1,8 +1,9 @@
 //! Keeps serving a removed or renamed bucket until its content is flushed or deleted.
 //!
 //! A leader can flush a backlog only under its bucket's name, and acknowledges writes until a rolling
-//! update replaces it. So a write-back bucket is removed in two updates: the first makes it write
-//! through, and the second follows when its backlog is empty. `status.storage` has its settings meanwhile.
+//! update replaces it. So a bucket is removed in two updates. The first makes a write-back bucket write
+//! through, and one with `evict: never` refuse writes. The second follows when nothing is left to keep.
+//! `status.storage` has its settings meanwhile.
 
 use infinicache_wire::cache_report::CacheReport;
 
@@ -49,11 +50,20 @@ fn is_removed(spec: &CacheSpec, old: &Bucket) -> bool {
     new.is_none_or(|new| can_flush(old) && !can_flush(new))
 }
 
+/// Returns whether `bucket` has no origin, and never evicts.
+fn is_only_copy_kept(bucket: &Bucket) -> bool {
+    bucket.origin.is_none() && bucket.evict.as_deref() == Some("never")
+}
+
 /// Returns the settings with which a removed bucket is served.
 fn retiring(spec: &CacheSpec, old: &Bucket) -> Bucket {
     let mut bucket = old.clone();
     if bucket.write_back.take().is_some() {
         bucket.write_through = Some(true);
+    }
+    if is_only_copy_kept(&bucket) {
+        // Its objects can still be read and deleted.
+        bucket.quota = Some("0".into());
     }
     // The removal may be meant to end that access.
     bucket.public = None;
@@ -99,7 +109,7 @@ pub(super) fn to_record(
         let is_counting = report.collections.iter().any(|it| it.is_size_unknown);
         has_content(report, bucket)
             || match bucket.origin {
-                None => is_counting,
+                None => is_counting || is_only_copy_kept(bucket) && !is_rolled_out,
                 // New proxies cannot start if the bucket's Secret was removed with it.
                 Some(_) => !is_rolled_out && !lacks_secret(observed, bucket),
             }

@@ -2,7 +2,10 @@
 
 use infinicache_wire::write_back::ThroughReason;
 
-use super::state::{how_to_force, is_loss_allowed, may_hold_data};
+use super::{
+    room::nodes_for_shrinking,
+    state::{how_to_force, is_loss_allowed, may_hold_data},
+};
 use crate::{
     act::Problem,
     desired::{Desired, part::Difference},
@@ -15,8 +18,8 @@ use crate::{
 /// The rule for every replacement, move and removal of a node in one reconcile.
 ///
 /// While the cache holds data that is never evicted, one node at a time is stopped, and only if a leader
-/// reports full parity. A batch as large as `code.parity` would not be safe: that data may have been
-/// written with less parity, and a node may exit before it has handed its chunks over.
+/// reports full parity and the other nodes have room. A batch as large as `code.parity` would not be safe:
+/// that data may have been written with less parity, and a node may exit before it has handed its chunks over.
 pub(crate) struct Guard<'a> {
     desired: &'a Desired<'a>,
     observed: &'a Observed,
@@ -36,6 +39,13 @@ enum State {
     NoLeader,
     /// Chunks are missing.
     LacksParity,
+}
+
+/// The state of the nodes that take the chunks of one that gets smaller.
+enum Room {
+    Enough,
+    Starting,
+    CannotStart,
 }
 
 impl<'a> Guard<'a> {
@@ -62,10 +72,16 @@ impl<'a> Guard<'a> {
         }
         let waits_for = match self.state {
             State::Off => return true,
-            State::Open => {
-                self.state = State::Busy;
-                return true;
-            }
+            State::Open => match self.room_for(node) {
+                Room::Enough => {
+                    self.state = State::Busy;
+                    return true;
+                }
+                Room::Starting => return false,
+                Room::CannotStart => {
+                    "enough nodes of the new size can start. Make room in the cluster"
+                }
+            },
             State::Busy => return false,
             // A failover takes seconds, and needs no person.
             State::NoLeader if self.seconds_unready() < START_SECONDS => return false,
@@ -87,6 +103,19 @@ impl<'a> Guard<'a> {
     /// Returns why a node was not admitted, unless it only waits for its turn.
     pub(crate) fn into_problem(self) -> Option<Problem> {
         self.problem
+    }
+
+    fn room_for(&self, stopping: &ObservedNode<'_>) -> Room {
+        let needed = nodes_for_shrinking(self.desired, self.observed, stopping.class);
+        let mut nodes = self.observed.nodes(&self.desired.names);
+        nodes.retain(|node| node.class == stopping.class && node.is_in_pool());
+        if nodes.iter().filter(|node| node.is_usable()).count() >= needed {
+            Room::Enough
+        } else if nodes.iter().any(|node| node.outage().is_some()) {
+            Room::CannotStart
+        } else {
+            Room::Starting
+        }
     }
 
     fn seconds_unready(&self) -> i64 {

@@ -31,7 +31,9 @@ pub(crate) fn refusal(desired: &Desired<'_>, observed: &Observed) -> Option<Prob
                 condition.reason == WOULD_LOSE_DATA
                     && condition.observed_generation == cache.metadata.generation
             })?;
-            last.message.split(" (and ").next()?.to_owned()
+            // The condition may also count other problems, after this sentence.
+            let ending = how_to_force(cache);
+            last.message.split_inclusive(&ending).next()?.to_owned()
         }
         None => return None,
     };

@@ -5,9 +5,13 @@ use std::collections::BTreeSet;
 use infinicache_erasure::Code;
 use infinicache_node::config::capacity_within;
 use infinicache_tiers::kept;
-use infinicache_wire::cache_report::{KeptSize, MAX_NODES_ANNOTATION};
+use infinicache_wire::{
+    NodeClass,
+    cache_report::{KeptSize, MAX_NODES_ANNOTATION},
+};
 use kube::{ResourceExt, api::DynamicObject};
 
+use super::state::{is_loss_allowed, size_in};
 use crate::{desired::Desired, observed::Observed, quantity, resource::nodes::Survive};
 
 /// The room that a spec leaves, if that is too little.
@@ -56,11 +60,45 @@ pub(super) fn shortage(
         add_room(&mut before, current, code);
         add_room(&mut after, vec![capacity; pool.nodes], code);
     }
-    let fits = size.bytes <= after.bytes && size.chunk_bytes <= after.chunk_bytes;
-    (!fits && after.bytes < before.bytes).then_some(Shortage {
+    (!fits(size, after) && after.bytes < before.bytes).then_some(Shortage {
         fields,
         room: after.bytes,
     })
+}
+
+/// Returns how many nodes of `class` must be able to run before one of them gets smaller.
+///
+/// That many of the new size hold what is never evicted. The leader would ask for them only during a
+/// drain, when it is too late to learn that they cannot start. Returns 0 if no node gets smaller.
+pub(crate) fn nodes_for_shrinking(
+    desired: &Desired<'_>,
+    observed: &Observed,
+    class: NodeClass,
+) -> usize {
+    let size = observed.leader().map(size_in).unwrap_or_default();
+    if size.chunk_bytes == 0 || is_loss_allowed(desired.cache) {
+        return 0;
+    }
+    let capacity = capacity_of(&desired.node(class, 0).object);
+    let Some((capacity, code)) = capacity.zip(code(desired, observed)) else {
+        return 0;
+    };
+    let nodes = observed.nodes(&desired.names);
+    let mut of_class = nodes.iter().filter(|node| node.class == class);
+    if !of_class.any(|node| capacity_of(node.live) > Some(capacity)) {
+        return 0;
+    }
+    let are_enough = |count: &usize| {
+        let mut room = KeptSize::default();
+        add_room(&mut room, vec![capacity; *count], code);
+        fits(size, room)
+    };
+    let max = desired.pool(class).nodes;
+    (1..max).find(are_enough).unwrap_or(max)
+}
+
+fn fits(size: KeptSize, room: KeptSize) -> bool {
+    size.bytes <= room.bytes && size.chunk_bytes <= room.chunk_bytes
 }
 
 /// Returns the code that values get if they have to be encoded again.

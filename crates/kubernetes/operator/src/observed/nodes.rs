@@ -113,6 +113,11 @@ impl<'a> ObservedNode<'a> {
         self.ready_name().is_some()
     }
 
+    /// Returns whether the node has run, and nothing shows that it could not store chunks now.
+    pub fn is_usable(&self) -> bool {
+        self.was_ready() && self.outage().is_none()
+    }
+
     /// Returns whether the current template has not become ready yet.
     pub fn has_pending_revision(&self) -> bool {
         !self.rollout.is_current || !self.was_ready() || self.latest_name() != self.ready_name()

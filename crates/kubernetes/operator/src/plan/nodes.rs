@@ -18,7 +18,7 @@ use super::{
 use crate::{
     act::Problem,
     desired::Desired,
-    kept::Guard,
+    kept::{Guard, nodes_for_shrinking},
     observed::{
         Observed,
         nodes::{ObservedNode, START_SECONDS},
@@ -104,12 +104,12 @@ pub(super) fn grow_only(desired: &Desired<'_>, observed: &Observed) -> NodePlan 
         let Some(model) = nodes.iter().max_by_key(|node| node.is_settled()) else {
             continue;
         };
-        let missing = supply::missing(desired, observed, class, &nodes);
+        let missing = supply::missing(desired, observed, class, &nodes, 0);
         plan.work = plan.work.or(growth(desired, class, &nodes, missing.len()));
         let create = |number| PlanStep::Create(desired.node_like(class, number, model.live));
         plan.steps.extend(missing.into_iter().map(create));
         plan.steps
-            .extend(supply::abandon(desired, observed, &nodes));
+            .extend(supply::abandon(desired, observed, &nodes, 0));
     }
     plan
 }
@@ -128,7 +128,8 @@ fn plan_class(
         .filter(|node| node.class == class)
         .partition(|node| node.number < max);
     let (changes, unfinished) = replace(desired, observed, &wanted, are_proxies_changing, guard);
-    let missing = supply::missing(desired, observed, class, &wanted);
+    let at_least = nodes_for_shrinking(desired, observed, class);
+    let missing = supply::missing(desired, observed, class, &wanted, at_least);
     let work = if !superfluous.is_empty() {
         Some(Work::Shrinking {
             superfluous: superfluous.len(),
@@ -144,7 +145,7 @@ fn plan_class(
     // Writes may be waiting for new nodes, so those come first.
     let create = |number| PlanStep::Create(desired.node(class, number));
     let mut steps: Vec<_> = missing.into_iter().map(create).collect();
-    steps.extend(supply::abandon(desired, observed, &wanted));
+    steps.extend(supply::abandon(desired, observed, &wanted, at_least));
     steps.extend(changes);
     // The nodes that stay may need their new size first, and a new leader does not find an unlisted node.
     let may_unlist = !guard.is_on() || unfinished == 0 && !are_proxies_changing;

@@ -13,7 +13,7 @@ use super::{
     step::{ObservedRef, PlanStep, adopt_fields},
 };
 use crate::{
-    desired::{Desired, part::Difference},
+    desired::{CachePart, Desired, part::Difference},
     kept::Guard,
     kinds::Kind,
     observed::{
@@ -48,13 +48,11 @@ pub(super) fn replace(
     are_proxies_changing: bool,
     guard: &mut Guard<'_>,
 ) -> (Vec<PlanStep>, usize) {
-    let apply = |node: &ObservedNode<'_>| {
-        let uid = node.live.uid().unwrap_or_default();
-        PlanStep::Apply(desired.node(node.class, node.number), uid)
-    };
-    let mut admits = |node: &ObservedNode<'_>| {
-        let wanted = desired.node(node.class, node.number).object;
-        guard.admit(node, desired.changed_field(node.class, node.live, &wanted))
+    let apply =
+        |node: &ObservedNode<'_>, part| PlanStep::Apply(part, node.live.uid().unwrap_or_default());
+    let mut apply_if_admitted = |node: &ObservedNode<'_>, part: CachePart| {
+        let field = desired.changed_field(node.class, node.live, &part.object);
+        guard.admit(node, field).then(|| apply(node, part))
     };
     let delete = |node: &ObservedNode<'_>| PlanStep::Delete(ObservedRef::of(node.kind, node.live));
     // The old pods occupy resources that the new ones need, and hold no data.
@@ -74,21 +72,21 @@ pub(super) fn replace(
         } else if !is_outdated && blocks_own_successor(observed, node) {
             steps.push(delete(node));
         } else if !is_outdated {
-            steps.extend((difference == Difference::Metadata).then(|| apply(node)));
+            steps.extend((difference == Difference::Metadata).then(|| apply(node, part)));
         } else if starts_over && part.changed_since_applied(node.live) {
             steps.push(delete(node));
         } else if node.has_pending_revision() {
             // Its last template has not started, so correcting it disturbs no further node.
-            steps.extend(admits(node).then(|| apply(node)));
+            steps.extend(apply_if_admitted(node, part));
         } else {
-            waiting.push(*node);
+            waiting.push((*node, part));
             occupies_slot = false;
         }
         in_flight += usize::from(occupies_slot);
     }
     // Failed nodes come first, because the change may fix them. Sleeping nodes come last, because
     // updating one starts a pod. Empty nodes can free resources for their own replacements.
-    waiting.sort_by_key(|node| {
+    waiting.sort_by_key(|(node, _)| {
         (
             node.is_settled(),
             node.pods.is_empty(),
@@ -98,8 +96,8 @@ pub(super) fn replace(
     });
     if !must_wait(desired, observed, nodes, are_proxies_changing) {
         let slots = desired.batch().saturating_sub(in_flight);
-        let admitted = waiting.into_iter().take(slots).filter(|node| admits(node));
-        steps.extend(admitted.map(apply));
+        let next = waiting.into_iter().take(slots);
+        steps.extend(next.filter_map(|(node, part)| apply_if_admitted(node, part)));
     }
     (steps, unfinished)
 }

@@ -39,12 +39,14 @@ pub fn wanted_nodes(desired: &Desired<'_>, report: Option<&CacheReport>) -> usiz
     wanted.max(desired.min_nodes(NodeClass::Memory))
 }
 
-/// Returns the numbers of the nodes to create now. `nodes` excludes the class's surplus nodes.
+/// Returns the numbers of the nodes to create now, so that there are `at_least` that many. `nodes`
+/// excludes the class's surplus nodes.
 pub(super) fn missing(
     desired: &Desired<'_>,
     observed: &Observed,
     class: NodeClass,
     nodes: &[&ObservedNode<'_>],
+    at_least: usize,
 ) -> Vec<usize> {
     let pool = desired.pool(class);
     let existing: BTreeSet<usize> = nodes.iter().map(|node| node.number).collect();
@@ -64,7 +66,7 @@ pub(super) fn missing(
         }
         _ => desired.min_nodes(class),
     };
-    let count = needed.saturating_sub(nodes.len());
+    let count = needed.max(at_least).saturating_sub(nodes.len());
     let free = (0..pool.nodes).filter(is_free).enumerate();
     // The nodes that `nodes.min` keeps awake are those with the lowest numbers.
     free.take_while(|(index, number)| *index < count || *number < pool.warm)
@@ -72,17 +74,18 @@ pub(super) fn missing(
         .collect()
 }
 
-/// Deletes memory nodes that never started, once the others are enough.
+/// Deletes memory nodes that never started, once the others are enough, and `at_least` that many.
 pub(super) fn abandon(
     desired: &Desired<'_>,
     observed: &Observed,
     nodes: &[&ObservedNode<'_>],
+    at_least: usize,
 ) -> Vec<PlanStep> {
     let Some(report) = observed.leader().filter(|it| it.wanted_nodes.is_some()) else {
         return Vec::new();
     };
-    let is_usable = |node: &&&ObservedNode<'_>| node.was_ready() && node.outage().is_none();
-    if nodes.iter().filter(is_usable).count() < wanted_nodes(desired, Some(report)) {
+    let needed = wanted_nodes(desired, Some(report)).max(at_least);
+    if nodes.iter().filter(|node| node.is_usable()).count() < needed {
         return Vec::new();
     }
     let warm = desired.pool(NodeClass::Memory).warm;

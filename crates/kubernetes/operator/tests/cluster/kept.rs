@@ -128,9 +128,45 @@ async fn removed_bucket_without_an_origin_is_named_until_it_is_empty() {
     let mut cache = holding(Promise::NeverEvicted("jobs")).await;
     let patch = json!({ "buckets": [checkpoints("ckpt")] });
     assert_stalls(&mut cache, patch, "BucketNotEmpty", "buckets: jobs ").await;
+    assert_eq!(cache.content.bucket("jobs"), "jobs,quota=0,evict=never");
     cache.content.empty_bucket("jobs");
     assert_eq!(cache.settle().await, None);
     assert_eq!(cache.content.bucket("jobs"), "");
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_during_the_removal_of_an_empty_bucket_is_kept() {
+    for rounds in 1..=3 {
+        let mut cache = holding(Promise::Pinned).await;
+        cache.edit(&json!({ "buckets": [checkpoints("ckpt")] }));
+        for _ in 0..rounds {
+            cache.world.reconcile("media").await.unwrap();
+        }
+        let promise = Promise::NeverEvicted("jobs");
+        assert!(cache.content.write(&cache.world, promise, 1 << 20));
+        assert_eq!(cache.settle().await.unwrap()[0], "BucketNotEmpty");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_node_gets_smaller_before_enough_others_can_start() {
+    let mut cache = holding(Promise::Pinned).await;
+    let pods = cache.world.pods("node");
+    let memory = cache.world.api.state().store.memory.replace(0);
+    cache.edit(&json!({ "nodes": { "memory": "160Mi" } }));
+    assert!(cache.settle().await.is_some());
+    for node in 0..pods.len() {
+        let template = cache
+            .world
+            .template(Kind::DEPLOYMENT, &format!("media-node-{node}"));
+        let limits = &template["spec"]["containers"][0]["resources"]["limits"];
+        assert_ne!(limits["memory"], "160Mi");
+    }
+
+    cache.world.api.state().store.memory = memory;
+    assert_eq!(cache.settle().await, None);
+    let new = cache.world.pods("node");
+    assert!(new.len() >= 7 && new.iter().all(|pod| !pods.contains(pod)));
 }
 
 #[tokio::test(start_paused = true)]

@@ -95,7 +95,10 @@ impl Content {
             && self.bytes(|_| true) + size <= MAX_BYTES
             && match promise {
                 Promise::Unflushed(bucket) => self.bucket(bucket).contains("write=back"),
-                Promise::NeverEvicted(bucket) => self.bucket(bucket).contains("evict=never"),
+                Promise::NeverEvicted(bucket) => {
+                    let settings = self.bucket(bucket);
+                    settings.contains("evict=never") && !settings.contains("quota=0,")
+                }
                 Promise::Pinned => true,
             };
         let object = is_accepted.then(|| self.encode(promise, size)).flatten();
@@ -227,7 +230,7 @@ impl Content {
                 .parse()
                 .ok()
         });
-        let limit: usize = limit.min().unwrap_or(0);
+        let limit: usize = limit.max().unwrap_or(0);
         for index in 0..self.objects.len() {
             let object = &self.objects[index];
             let is_outside = object
