@@ -411,6 +411,38 @@ async fn failed_write_leaves_the_cached_object_for_an_outage() {
     assert_eq!(it.s3.get("results/key").await, Some(value));
 }
 
+/// The operator lowers the quota of a removed bucket to 0 in the same way.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn values_above_a_lowered_quota_stay_and_leave_less_room_for_a_backlog() {
+    let minio = Minio::start().await;
+    let files = Scratch::new("retention-policies");
+    let policies = files.0.join("policies");
+    fs::write(&policies, "old/* quota=30MiB evict=never").unwrap();
+    let it = Setup::start("", |up| {
+        let up = minio.configure(up);
+        up.env("INFINICACHE_BUCKETS", "old\nsaves=s3://bucket,write=back")
+            .env("INFINICACHE_POLICY_FILE", policies.display())
+    })
+    .await;
+    let value = Value::new(1, 20 * MIB);
+    it.s3.put("old/key", &value).await;
+
+    fs::write(&policies, "old/* quota=0 evict=never").unwrap();
+    let report = until("the quota is lowered", async || {
+        let report = it.report().await;
+        (report["kept"]["reserved_bytes"].as_u64() != Some(30 * MIB)).then_some(report)
+    })
+    .await;
+    let refused = it.s3.send("PUT", "old/other", &[], vec![1]).await;
+    assert!(refused.is_err(), "{refused:?}");
+    assert_eq!(it.s3.get("old/key").await, Some(value));
+    // A backlog may take half of what is left of the 43 MiB.
+    let limit = report["write_back"][0]["limit_bytes"].as_u64().unwrap();
+    assert!((1..=12 * MIB).contains(&limit), "{limit}");
+    it.s3.delete("old/key").await;
+    assert_eq!(it.s3.get("old/key").await, None);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pin_restores_parked_pages() {
     let store = Scratch::new("retention-store");

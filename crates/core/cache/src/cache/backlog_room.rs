@@ -17,7 +17,9 @@ impl Cache {
     /// bucket gets, after the pool has lost as many nodes as it has parity.
     pub(crate) fn backlog_room(&self, backlog: &Backlog) -> u64 {
         let kept = self.kept();
-        let taken = kept.reserved_bytes.saturating_add(kept.pinned_bytes);
+        let promised = kept.reserved_bytes.saturating_add(kept.pinned_bytes);
+        // Values stay when their quota is lowered, and small ones have more parity.
+        let taken = promised.max(kept.used_bytes);
         let free = kept.room_bytes.saturating_sub(taken);
         if !Protection::promised_by(backlog, self.settings().code).survives_host {
             return free;
