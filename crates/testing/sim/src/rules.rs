@@ -558,6 +558,11 @@ pub const RULES: &[Rule] = &[
         "a write that would not survive a host is acknowledged only after its flush",
     ),
     rule(
+        "shrinking_evicts",
+        Directed::BacklogResize,
+        "a value that fits on no node is evicted if the successor of its own is smaller",
+    ),
+    rule(
         "silence_is_no_loss",
         Directed::ManySilent,
         "an unresponsive member is not declared lost while values cannot be recovered without it",

@@ -103,7 +103,18 @@ impl Eviction<'_> {
 
     /// Returns whether and when `object` may be evicted, together with the values that list it.
     pub(super) fn class_with_lists(&self, object: &Arc<Object>, by: Evictor<'_>) -> EvictionClass {
-        let own = self.class_of(object, by);
+        self.with_lists(self.class_of(object, by), object, by)
+    }
+
+    /// Returns whether `object` may be evicted, although the caller's reference keeps its memory in use.
+    pub(super) fn may_evict_held(&self, object: &Object) -> bool {
+        let by = Evictor::default();
+        let own = self.refusal(object, by).unwrap_or(EvictionClass::Now);
+        self.with_lists(own, object, by) <= EvictionClass::Last
+    }
+
+    /// Returns the strictest among the `own` class of `object` and those of the values that list it.
+    fn with_lists(&self, own: EvictionClass, object: &Object, by: Evictor<'_>) -> EvictionClass {
         let Some(extent) = object.as_extent() else {
             return own;
         };

@@ -280,6 +280,12 @@ impl Reservations {
         }
     }
 
+    /// Evicts `object` out of turn, unless it must stay or needs a backup first. Returns whether it did.
+    pub(crate) fn evict(&self, object: &Arc<Object>) -> bool {
+        let eviction = self.eviction();
+        eviction.may_evict_held(object) && eviction.evict(object, Evictor::default())
+    }
+
     fn is_exceeded(&self, quota: &Quota) -> bool {
         let bytes = self.metadata.catalog.tally(&quota.prefix).bytes;
         quota.max_bytes.is_some_and(|most| bytes > most)

@@ -12,6 +12,9 @@
 //!
 //! An object that is never evicted always evicts others, and goes to another node if it does not fit on
 //! the successor. An unflushed write is re-encoded if its code is too wide for the nodes or hosts that stay.
+//!
+//! If the successor is smaller, the cache is being shrunk. Then every object tries the other nodes, and is
+//! evicted if none has room. Otherwise each member would run until its drain times out.
 
 use std::{slice, sync::Arc, time::Duration};
 
@@ -24,7 +27,7 @@ use tracing::{Instrument, debug, info_span};
 
 use super::{
     rate_limiter::RateLimiter,
-    repair::{holders, rebuild_chunks, reencode, register_or_free, taken_nodes},
+    repair::{check_may_evict, holders, rebuild_chunks, reencode, register_or_free, taken_nodes},
 };
 use crate::{
     cache::Cache,
@@ -114,17 +117,10 @@ async fn evacuate(cache: &Cache, object: &Arc<Object>) -> Result<u64, Error> {
         {
             return Ok(moved + object.stored_size());
         }
-        let mut target = target?;
-        let mut avoided = Vec::from_iter((!source.is_draining()).then_some(source.node));
-        while let Err(error) = reserve_capacity(cache, object, index, &target).await {
-            // Successors may be smaller than the members that they replace, and placement would choose the
-            // same one again. It fails once no node is left.
-            if !is_kept(cache, object) || fail_point("full_successor_is_passed") {
-                return Err(error);
-            }
-            avoided.push(target.node);
-            target = place(cache, object, &source, &avoided).await?;
-        }
+        let target = match reserve_somewhere(cache, object, index, &source, target?).await {
+            Err(Error::OutOfMemory(_)) if evict_if_shrinking(cache, object, &source) => break,
+            reserved => reserved?,
+        };
         let Some(route) = move_chunk(cache, object, index, &source, target).await? else {
             break;
         };
@@ -133,6 +129,42 @@ async fn evacuate(cache: &Cache, object: &Arc<Object>) -> Result<u64, Error> {
         moved += bytes;
     }
     Ok(moved)
+}
+
+/// Reserves space for a chunk from `source` on `target` or another member, and returns that member.
+async fn reserve_somewhere(
+    cache: &Cache,
+    object: &Arc<Object>,
+    index: usize,
+    source: &Member,
+    mut target: Arc<Member>,
+) -> Result<Arc<Member>, Error> {
+    let mut avoided = Vec::from_iter((!source.is_draining()).then_some(source.node));
+    while let Err(error) = reserve_capacity(cache, object, index, &target).await {
+        let tries_others = is_kept(cache, object) || has_smaller_successor(cache, source);
+        if !tries_others || fail_point("full_successor_is_passed") {
+            return Err(error);
+        }
+        // Placement would choose the same node again. It fails once none is left.
+        avoided.push(target.node);
+        let next = place(cache, object, source, &avoided).await;
+        target = next.map_err(|_| error)?;
+    }
+    Ok(target)
+}
+
+fn has_smaller_successor(cache: &Cache, source: &Member) -> bool {
+    let successor = cache.nodes().availability().successor(source);
+    successor.is_some_and(|successor| successor.memory.capacity() < source.memory.capacity())
+}
+
+/// Evicts an object that fits nowhere, if the cache is being shrunk. Returns whether it did.
+fn evict_if_shrinking(cache: &Cache, object: &Arc<Object>, source: &Member) -> bool {
+    has_smaller_successor(cache, source)
+        && !is_kept(cache, object)
+        && !fail_point("shrinking_evicts")
+        && check_may_evict(cache, source.class).is_ok()
+        && cache.writes().reservations.evict(object)
 }
 
 /// Re-encodes an unflushed write if the chunk on `source` has no `target` that keeps its `promise`.

@@ -169,7 +169,7 @@ async fn rewrite_in_memory(cache: &Cache, object: &Arc<Object>) -> Result<bool, 
 }
 
 /// Requests more nodes and fails if `class` can still grow.
-fn check_may_evict(cache: &Cache, class: NodeClass) -> Result<(), Error> {
+pub(super) fn check_may_evict(cache: &Cache, class: NodeClass) -> Result<(), Error> {
     if class.is_memory() && cache.writes().growth.grows_for_repair() {
         return Err(Error::OutOfMemory("waiting for the pool to grow".into()));
     }

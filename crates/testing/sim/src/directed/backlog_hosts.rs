@@ -47,7 +47,10 @@ pub(super) fn swarm(directed: Directed) -> Swarm {
             disks: 3,
             ..on("abcabcddd")
         },
-        Directed::BacklogResize => on("abcabcabc"),
+        Directed::BacklogResize => Swarm {
+            node_memory: 1 << 20,
+            ..on("abcabcabc")
+        },
         Directed::BacklogLoss => on("abcabc"),
         // Without one host, the first has too few nodes for 4+2, and the second too few hosts.
         _ => on(one_of(&["abcabc", "abcabcab"])),
@@ -132,7 +135,8 @@ pub(super) async fn repair(world: Arc<World>) -> Outcome {
     end_without(&world, 'b').await
 }
 
-/// Chunks of a backlog that do not fit on a node's successor must move to other nodes.
+/// Chunks of a backlog that do not fit on a node's successor must move to other nodes. Values that fit
+/// nowhere must be evicted.
 pub(super) async fn resize(world: Arc<World>) -> Outcome {
     start(&world).await?;
     // The operator decides by this size whether new nodes have room. The code is 4+2.
@@ -142,6 +146,9 @@ pub(super) async fn resize(world: Arc<World>) -> Outcome {
         return Err(format!(
             "a backlog of {written} bytes is reported as {kept:?}"
         ));
+    }
+    for filler in 0..one_of(&[2, 40]) {
+        send(&world, &[b"SET", &[b'f', filler], &vec![0; WIDE]]).await?;
     }
     world.state().new_node_memory = Some(WIDE as u64 / 8);
     let mut nodes = instances(&world);
