@@ -10,7 +10,6 @@ use anyhow::{Context, Result};
 use bytes::Bytes;
 use clap::Args;
 use infinicache_client::{Client, ListOptions, Name, ObjectName, Repository};
-use infinicache_engine::Error;
 use infinicache_remote::ProxySet;
 use infinicache_wire::{attributes::LAST_MODIFIED, listing::ListEntry};
 use serde_json::{Value, json};
@@ -164,14 +163,8 @@ impl Ls {
                         rows.extend(objects.map(|row| (row.key.clone(), row)));
                         continue;
                     }
-                    Err(error) if matches!(error.downcast_ref(), Some(Error::Refused(_))) => {
-                        error.to_string()
-                    }
-                    Err(error) => {
-                        return Err(error.context(format!(
-                            "the origin of {shown} failed, which --cached does not need"
-                        )));
-                    }
+                    // A prefix without a scheme is also a prefix of keys, which need no origin.
+                    Err(error) => format!("{error:#}"),
                 }
             };
             exit::notice(format_args!(
