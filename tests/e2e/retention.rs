@@ -439,8 +439,12 @@ async fn values_above_a_lowered_quota_stay_and_leave_less_room_for_a_backlog() {
     // A backlog may take half of what is left of the 43 MiB.
     let limit = report["write_back"][0]["limit_bytes"].as_u64().unwrap();
     assert!((1..=12 * MIB).contains(&limit), "{limit}");
+    // The code is 4+2.
+    let largest = |report: &Json| report["kept_size"]["largest_chunk_bytes"].as_u64().unwrap();
+    assert_eq!(largest(&report) / MIB, 5);
     it.s3.delete("old/key").await;
     assert_eq!(it.s3.get("old/key").await, None);
+    assert!(largest(&it.report().await) < MIB);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

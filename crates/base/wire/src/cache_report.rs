@@ -276,6 +276,8 @@ pub struct KeptSize {
     pub bytes: u64,
     /// The bytes that their chunks take on the nodes.
     pub chunk_bytes: u64,
+    /// The size of the largest of those chunks, which needs room on a single node.
+    pub largest_chunk_bytes: u64,
 }
 
 impl KeptReport {

@@ -291,12 +291,14 @@ fn kept_size(cache: &Cache) -> KeptSize {
     let mut total = KeptSize {
         bytes: usage.bytes,
         chunk_bytes: usage.footprint,
+        largest_chunk_bytes: cache.metadata().catalog.largest_kept_chunk(),
     };
     // The catalog counts only the heads of unflushed writes. Eviction spares their extents separately.
     for backlog in cache.metadata().backlogs.all() {
         let size = backlog_size(cache, &backlog);
         total.bytes += size.bytes;
         total.chunk_bytes += size.chunk_bytes;
+        total.largest_chunk_bytes = total.largest_chunk_bytes.max(size.largest_chunk_bytes);
     }
     total
 }

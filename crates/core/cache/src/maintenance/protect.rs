@@ -4,7 +4,7 @@
 //! then evicts for a narrower copy, and runs even if rebalancing is off.
 
 use std::{
-    sync::{Arc, Weak},
+    sync::{Arc, Weak, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
@@ -68,7 +68,8 @@ async fn survey_all(cache: &Cache, crowded: &Mutex<Vec<Weak<Object>>>) {
     }
 }
 
-/// Records the exposure of `backlog`, and returns its objects that have too many chunks on one host.
+/// Records the exposure and the largest chunk of `backlog`, and returns its objects that have too many
+/// chunks on one host.
 fn survey(cache: &Cache, backlog: &Backlog) -> Vec<Weak<Object>> {
     let promise = Protection::promised_by(backlog, cache.settings().code);
     let attainable = cache.writes().placement.attainable(NodeClass::Memory);
@@ -84,9 +85,11 @@ fn survey(cache: &Cache, backlog: &Backlog) -> Vec<Weak<Object>> {
         .map(|entry| entry.key.clone())
         .collect();
     let mut crowded = Vec::new();
+    let mut largest_chunk = 0;
     for key in acknowledged {
         let mut is_endangered = lacks_quorum;
         for object in objects_of(cache, &key) {
+            largest_chunk = largest_chunk.max(object.footprint(0));
             let holders = working_holders(cache.nodes(), &object);
             match Protection::on(&holders, object.code()).shortfall(promise) {
                 Some(ThroughReason::Hosts) => crowded.push(Arc::downgrade(&object)),
@@ -97,6 +100,7 @@ fn survey(cache: &Cache, backlog: &Backlog) -> Vec<Weak<Object>> {
         }
         exposure.endangered += u64::from(is_endangered);
     }
+    backlog.largest_chunk.store(largest_chunk, Relaxed);
     let metrics = &cache.metrics().write_back;
     let before = metrics.replace_exposure(&backlog.bucket, exposure);
     if let (None, Some(reason)) = (before.reason(), exposure.reason()) {

@@ -54,6 +54,8 @@ pub(crate) struct Backlog {
     pub(crate) old_gateway_seen: Mutex<Option<Instant>>,
     /// The number of parts and entries that the origin has accepted.
     pub(crate) progress: AtomicU64,
+    /// The size of its largest chunk when it was last surveyed.
+    pub(crate) largest_chunk: AtomicU64,
     /// True if entries may have vanished, until an administrator acknowledges that.
     pub(crate) has_unnamed_loss: AtomicBool,
     queue: Mutex<Queue>,
@@ -79,6 +81,7 @@ impl Backlogs {
             bypasses: Mutex::default(),
             old_gateway_seen: Mutex::default(),
             progress: AtomicU64::new(0),
+            largest_chunk: AtomicU64::new(0),
             has_unnamed_loss: AtomicBool::new(false),
             queue: Mutex::default(),
             changed: watch::Sender::new(()),

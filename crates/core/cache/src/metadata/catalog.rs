@@ -10,10 +10,11 @@
 //! - `ring`: indexes objects by last use, expiry time and tenant;
 //! - [`label_attributes`]: the attributes that an object is stored with;
 //! - `ordered` and [`listing`]: index and list keys in byte order;
-//! - `tally`: key and byte counts;
+//! - `tally` and `chunk_sizes`: key and byte counts, and the largest chunk;
 //! - [`flushes`]: hides flushed objects until they are deleted;
 //! - [`victims`]: chooses the objects to evict, and [`shortfall`] tracks the bytes still needed.
 
+mod chunk_sizes;
 pub(crate) mod expiration;
 #[cfg(test)]
 pub(crate) mod fixture;
@@ -394,6 +395,11 @@ impl Catalog {
     /// Returns the size of the objects on nodes that are never evicted.
     pub(crate) fn kept(&self) -> KeptUsage {
         self.ring().kept
+    }
+
+    /// Returns the size of the largest chunk of an object that is never evicted.
+    pub(crate) fn largest_kept_chunk(&self) -> u64 {
+        self.ring().kept_chunks.largest()
     }
 
     /// Replaces the set of prefixes whose usage is tracked.

@@ -3,7 +3,7 @@
 //! The [ledger](crate::metadata::backlog::ledger) keeps writers within the bound. Whether the nodes
 //! and quotas have the space shows when the write is opened, which reserves all of it.
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
 use bytes::Bytes;
 use infinicache_host::clock;
@@ -58,6 +58,7 @@ pub(crate) fn backlog_size(cache: &Cache, backlog: &Backlog) -> KeptSize {
     KeptSize {
         bytes: load.bytes,
         chunk_bytes: load.weight * code.width() as u64 / code.data() as u64,
+        largest_chunk_bytes: backlog.largest_chunk.load(Relaxed),
     }
 }
 

@@ -36,6 +36,7 @@ pub(super) fn shortage(
     let mut fields = BTreeSet::new();
     let mut before = KeptSize::default();
     let mut after = KeptSize::default();
+    let mut fillable = KeptSize::default();
     for class in BTreeSet::from_iter(classes) {
         let pool = desired.pool(class);
         let capacity_or_default = |node| capacity_of(node).unwrap_or(pool.capacity().0);
@@ -59,10 +60,14 @@ pub(super) fn shortage(
         }
         add_room(&mut before, current, code);
         add_room(&mut after, vec![capacity; pool.nodes], code);
+        let each = fillable_part(capacity, size);
+        add_room(&mut fillable, vec![each; pool.nodes], code);
     }
-    (!fits(size, after) && after.bytes < before.bytes).then_some(Shortage {
+    // More but smaller nodes can have as much room in all, and too little for a large chunk.
+    let has_less_room = after.bytes < before.bytes || fits(size, after) && !fields.is_empty();
+    (!fits(size, fillable) && has_less_room).then_some(Shortage {
         fields,
-        room: after.bytes,
+        room: fillable.bytes,
     })
 }
 
@@ -90,11 +95,17 @@ pub(crate) fn nodes_for_shrinking(
     }
     let are_enough = |count: &usize| {
         let mut room = KeptSize::default();
-        add_room(&mut room, vec![capacity; *count], code);
+        add_room(&mut room, vec![fillable_part(capacity, size); *count], code);
         fits(size, room)
     };
     let max = desired.pool(class).nodes;
     (1..max).find(are_enough).unwrap_or(max)
+}
+
+/// Returns how much of a node's `capacity` the chunks of `size` fill at least, before none fits any more.
+fn fillable_part(capacity: u64, size: KeptSize) -> u64 {
+    let rest = capacity.checked_sub(size.largest_chunk_bytes);
+    rest.map_or(0, |rest| rest.max(capacity / 2))
 }
 
 fn fits(size: KeptSize, room: KeptSize) -> bool {

@@ -20,6 +20,7 @@ pub(crate) fn size_in(report: &CacheReport) -> KeptSize {
         KeptSize {
             bytes,
             chunk_bytes: bytes,
+            largest_chunk_bytes: 0,
         }
     })
 }

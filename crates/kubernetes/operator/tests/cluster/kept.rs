@@ -170,6 +170,18 @@ async fn no_node_gets_smaller_before_enough_others_can_start() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn nodes_do_not_get_too_small_for_the_largest_chunk() {
+    let mut cache = holding(Promise::Pinned).await;
+    assert!(
+        cache
+            .content
+            .write(&cache.world, Promise::Pinned, 100 << 20)
+    );
+    let patch = json!({ "capacity": null, "nodes": { "max": 200, "memory": "64Mi" } });
+    assert_stalls(&mut cache, patch, "WouldLoseData", "nodes.memory: ").await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn store_with_parked_values_is_not_replaced() {
     let mut cache = holding(Promise::NeverEvicted("jobs")).await;
     cache.edit(&json!({ "store": { "url": "s3://store" } }));

@@ -67,11 +67,7 @@ async fn failing_origin_has_a_condition_without_any_entry() {
     world.reconcile("media").await.unwrap();
     assert_eq!(
         world.condition("media", "OriginsReachable").unwrap(),
-        [
-            "False",
-            "OriginFails",
-            "the last read of data/* failed: no such bucket"
-        ]
+        ["False", "OriginFails", "origin of data/*: no such bucket"]
     );
     assert_eq!(world.warnings(), ["OriginFails"]);
     world.report("media", json!({ "origin_failures": {} }));

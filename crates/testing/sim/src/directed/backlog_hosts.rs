@@ -147,6 +147,14 @@ pub(super) async fn resize(world: Arc<World>) -> Outcome {
             "a backlog of {written} bytes is reported as {kept:?}"
         ));
     }
+    eventually(|| async {
+        let kept = report(&world).await?.kept_size.unwrap_or_default();
+        let is_surveyed = kept.largest_chunk_bytes >= WIDE as u64 / 4;
+        is_surveyed
+            .then_some(())
+            .ok_or(format!("the largest chunk is missing from {kept:?}"))
+    })
+    .await?;
     for filler in 0..one_of(&[2, 40]) {
         send(&world, &[b"SET", &[b'f', filler], &vec![0; WIDE]]).await?;
     }

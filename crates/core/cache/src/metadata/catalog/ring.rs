@@ -16,6 +16,7 @@ use infinicache_wire::NodeClass;
 use self::recency::{ColdestFirst, LastUse, Queues, Step};
 pub(crate) use self::recency::{Order, Scope};
 use super::{
+    chunk_sizes::ChunkSizes,
     flushes::{Flush, Flushes},
     listing::{Listing, STEP},
     object::Object,
@@ -44,6 +45,7 @@ pub(super) struct Ring {
     levels: [Queues; NodeClass::LEVELS],
     retention: Arc<Retention>,
     pub(super) kept: KeptUsage,
+    pub(super) kept_chunks: ChunkSizes,
     /// Expiry times and slots, earliest first.
     expiring: BTreeSet<(u64, u32)>,
     tally: Tally,
@@ -239,6 +241,7 @@ impl Ring {
             self.kept.bytes += usage.bytes;
             self.kept.footprint += usage.footprint;
             self.kept.pinned_bytes += usage.pinned_bytes;
+            self.kept_chunks.add(object.footprint(0));
         }
     }
 
@@ -251,6 +254,7 @@ impl Ring {
             self.kept.bytes -= usage.bytes;
             self.kept.footprint -= usage.footprint;
             self.kept.pinned_bytes -= usage.pinned_bytes;
+            self.kept_chunks.remove(object.footprint(0));
         }
         self.change_tenants(object, |it| _ = it.queues.of_mut(worth).remove(&position));
     }

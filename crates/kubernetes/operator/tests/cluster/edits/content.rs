@@ -386,7 +386,11 @@ impl Content {
             "wanted_nodes": self.wanted_nodes,
             "write_back": Vec::from_iter(backlogs),
             "collections": collections,
-            "kept_size": { "bytes": self.bytes(|_| true), "chunk_bytes": chunk_bytes.sum::<u64>() },
+            "kept_size": {
+                "bytes": self.bytes(|_| true),
+                "chunk_bytes": chunk_bytes.sum::<u64>(),
+                "largest_chunk_bytes": self.objects.iter().map(Object::chunk_size).max().unwrap_or(0),
+            },
             "degraded_objects": self.objects.iter().filter(|it| it.is_degraded()).count(),
             "losses_survivable": margins.min().unwrap_or(1),
             "links": { "mode": template["metadata"]["labels"][LINKS_LABEL] },
