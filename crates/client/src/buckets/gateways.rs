@@ -290,7 +290,8 @@ impl Gateways {
         let is_s3 = headers.contains_key("x-amz-request-id")
             || content_type.is_some_and(|it| it.starts_with(b"application/xml"));
         let is_served = matches!(status.as_u16(), 200..300 | 302 | 307);
-        if !is_served && !(is_s3 && status.is_client_error()) {
+        let is_s3_error = is_s3 && status.is_client_error();
+        if !is_served && !is_s3_error {
             return None;
         }
         let message = self.other_server.get_or_init(|| {

@@ -75,7 +75,7 @@ fn check_name(text: &str) {
     }
     if let Ok(Name::Repository(repository)) = Name::parse(text) {
         // Other processes get this URL, and must find the same directory.
-        let Ok(Name::Repository(pinned)) = Name::parse(&repository.url_at("abc")) else {
+        let Ok(Name::Repository(pinned)) = Name::parse(repository.url_at("abc")) else {
             panic!("{text:?} has no valid URL");
         };
         assert_eq!(pinned.url_at("abc"), repository.url_at("abc"));
