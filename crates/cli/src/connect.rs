@@ -46,7 +46,7 @@ const NEEDS_PASSWORD: &str = "this command uses the Redis port, which an access 
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Connection")]
 pub struct Servers {
-    /// Address of any port of the cache [default: 127.0.0.1:6378]
+    /// Address of the Redis, S3 or mirror port of the cache [default: 127.0.0.1:6378]
     ///
     /// HOST:PORT, the http:// or https:// URL of the S3 port or the mirror, or a URL as in REDIS_URL:
     /// `redis://[USER:PASSWORD@]HOST[:PORT][/DB]`, or rediss:// for TLS. With a comma-separated list of

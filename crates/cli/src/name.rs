@@ -70,6 +70,13 @@ impl Naming {
         }
         let parsed = Name::parse(argument);
         if let Ok(Name::Key(_)) = parsed {
+            let typos = ["s3:/", "hf:/", "infinicache:/"];
+            let is_start = |typo: &&str| argument.as_ref().starts_with(typo.as_bytes());
+            if let Some(typo) = typos.into_iter().find(is_start) {
+                exit::notice(format_args!(
+                    "{argument} is a plain key: a URL starts with {typo}/; --literal hides this note"
+                ));
+            }
             return as_object_if_needed(servers, plain);
         }
         let mut is_key = false;

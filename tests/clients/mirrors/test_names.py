@@ -204,6 +204,11 @@ class Commands(WithBuckets):
         self.assertLess(self.hub.cost(lambda: self.check("warm hf://acme/large", sizes)), MIB)
         self.check("ls --cached", "^$")
 
+        self.check("get s3://models/large", (3, "--recursive"))
+        self.check("del --origin --prefix s3://models/lar", (2, "end it with /"))
+        self.check("get s3:/scratch/key", (3, "plain key.*s3://"))
+        self.check("warm hf://acme/tiny")
+        self.check("evict acme/tiny", "write hf://acme/tiny")
         self.check("warm acme/tiny", (5, "hf://"))
         self.check("warm hf://acme/gated", (5, "HF_TOKEN"))
         self.check("warm --pin hf://acme/gated", (1, "credentials-file"), HF_TOKEN=self.hub.token("alice"))

@@ -1,5 +1,7 @@
 //! `infinicache cached`: lists the models and prefixes that are cached.
 
+use std::io::{self, IsTerminal};
+
 use anyhow::{Context, Result};
 use clap::Args;
 use infinicache_client::inventory::{CachedEntry, EntryKind, Inventory, Usage};
@@ -20,6 +22,9 @@ const EXAMPLES: &str = "  \
   infinicache cached
   infinicache cached hf://Qwen/Qwen2.5-7B-Instruct
   infinicache cached s3://checkpoints/run-1 --json";
+
+const UNREAD_FILES: &str =
+    "files that nobody has read do not count; `infinicache stat NAME` compares with the origin";
 
 #[derive(Args)]
 #[command(after_help = exit::help(EXAMPLES))]
@@ -52,7 +57,11 @@ impl Cached {
                 ),
                 None => "nothing is cached\n".into(),
             };
-            exit::print_async(output).await
+            exit::print_async(output).await?;
+            if !self.json && inventory.total.objects > 0 && io::stderr().is_terminal() {
+                exit::notice(UNREAD_FILES);
+            }
+            Ok(())
         })
     }
 }

@@ -84,6 +84,11 @@ impl Del {
         }
         let result = if self.origin {
             let object = self.object_of(&name)?;
+            // This cannot be undone, and `run1` would also stand for `run10/`.
+            if !object.key.is_empty() && !object.key.ends_with('/') {
+                let reason = "with --origin, a prefix must be a directory: end it with /";
+                return Err(name::unsupported(&name, reason));
+            }
             let delete = async |client: &BucketClient| self.delete_objects(client, &object).await;
             self.servers.run_buckets(delete)
         } else {

@@ -66,7 +66,8 @@ pub(super) fn run(servers: &Servers, names: &[Key], is_quiet: bool) -> Result<()
                     human::bytes(eviction.freed_bytes)
                 ))?;
             } else if reasons.is_empty() && !is_quiet {
-                exit::print(&format!("nothing of {shown} is in memory\n"))?;
+                let hint = model_hint(&port, name).await.unwrap_or_default();
+                exit::print(&format!("nothing of {shown} is in memory{hint}\n"))?;
             }
             kept.extend(
                 reasons
@@ -85,6 +86,16 @@ pub(super) fn run(servers: &Servers, names: &[Key], is_quiet: bool) -> Result<()
         }
         .into())
     })
+}
+
+/// Returns the advice for a `name` that is that of a cached model without its scheme.
+async fn model_hint(port: &Port, name: &Key) -> Option<String> {
+    let Ok(Name::Key(_)) = Name::parse(name) else {
+        return None;
+    };
+    let model = format!("hf://{}", escape(name.as_ref()));
+    let inventory = port.cached(model.as_bytes()).await.ok()?;
+    (inventory.total.objects > 0).then(|| format!("; for the model, write {model}"))
 }
 
 /// Says why each part of `left` stays, and how to free it.

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use clap::Args;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use infinicache_client::{
-    Client, Error, ErrorKind, Name, ObjectName, Repository,
+    Client, Error, ErrorKind, ListOptions, Name, ObjectName, Repository,
     directory::{DirectoryOptions, Event, Source},
 };
 use infinicache_daemon::ByteSize;
@@ -167,7 +167,16 @@ impl Get {
         // The first response chooses the version.
         let split = end.min(start.saturating_add(RANGE_BYTES));
         let reading = bucket.get_range(&object.key, None, start..split);
-        let (first, info) = reading.await.map_err(|error| self.explain(error))?;
+        let (first, info) = match reading.await {
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                let below = ListOptions::default().prefix(format!("{}/", object.key));
+                let page = bucket.list(&below).await;
+                let is_directory = page.is_ok_and(|page| !page.objects.is_empty());
+                ensure!(!is_directory, ExitReason::NotRecursive);
+                return Err(self.explain(error));
+            }
+            result => result?,
+        };
         let end = end.min(info.size);
         let rest = transfer::read_ahead(split..end, |range| {
             let (bucket, info) = (bucket.clone(), info.clone());

@@ -164,7 +164,10 @@ async fn buckets(client: &BucketClient) -> Vec<Finding> {
 /// Checks that a mirror answers at `url`, which a flag or a variable may have given.
 async fn mirror(client: &BucketClient, url: &str) -> Finding {
     match client.check_mirror().await {
-        Ok(()) => Finding::good("mirror", url),
+        Ok(()) => Finding::good(
+            "mirror",
+            format!("{url} answers; name a model to check its hub too"),
+        ),
         Err(error) => {
             let advice = "correct --mirror-url or INFINICACHE_MIRROR_URL, or leave both out";
             Finding::bad("mirror", reading::describe(error), advice)
