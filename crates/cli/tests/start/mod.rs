@@ -122,7 +122,7 @@ async fn mistake_in_config_file_is_a_usage_error_with_its_line() {
         ),
         (
             "proxy",
-            "\nlisen: a",
+            "\nlisteb: a",
             "c.yaml:2: unknown key \"listeb\": did you mean listen?",
         ),
         (
