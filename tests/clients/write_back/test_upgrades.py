@@ -3,9 +3,10 @@
 import os
 from pathlib import Path
 
-from mirrors.cache import BINARY
+from mirrors.cache import BINARY, mirror_of
 from mirrors.clients import fetch
-from mirrors.system import LOCAL, WAIT_TIMEOUT, until
+from mirrors.hub import Hub, random_model
+from mirrors.system import LOCAL, MIB, WAIT_TIMEOUT, until
 
 from .origin import client
 from .test_restarts import OBJECTS, SHARD, BacklogCase
@@ -93,3 +94,22 @@ class LatestRelease(BeforeWorkers):
     """INFINICACHE_LATEST_BINARY names a build of 0.3.0, which must pass the same test."""
 
     variable = "INFINICACHE_LATEST_BINARY"
+
+    def test_mirrored_model_outlives_a_rollback_and_an_upgrade(self) -> None:
+        """Its pages have attributes, which that release does not write."""
+        hub, files = Hub(self.sandbox), random_model("model", 9 * MIB)
+        hub.add("acme/model", files)
+        self.start(flags=" ".join([*mirror_of("huggingface", hub), f"--mirror-port {self.port + 4}"]))
+        self.command("warm hf://acme/model")
+
+        def read() -> None:
+            reply = fetch(f"http://{LOCAL}:{self.port + 4}", "/acme/model/resolve/main/model.safetensors")
+            self.assertTrue(reply.body == files["model.safetensors"], reply.status)
+
+        for binary in self.release, BINARY:
+            self.proxy.terminate()
+            self.proxy.wait(WAIT_TIMEOUT)
+            self.proxy = self.start_proxy(self.bucket, binary=binary)
+            self.until_ready()
+            self.assertLess(hub.cost(read), MIB)
+        self.assertIn("hf://acme/model", self.command("cached"))
