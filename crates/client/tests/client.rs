@@ -577,7 +577,7 @@ async fn unreachable_proxy_affects_only_its_keys() {
 
 #[tokio::test]
 async fn connect_fails_without_a_reachable_proxy() {
-    for none in [&[][..], &["http://x"]] {
+    for none in [&[][..], &["ftp://x"]] {
         assert_eq!(kind(Client::connect(none).await), ErrorKind::InvalidInput);
     }
     let unreachable = Client::connect(["127.0.0.1:1"]).await.unwrap_err();
