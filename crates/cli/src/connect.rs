@@ -112,7 +112,7 @@ impl Servers {
     ///
     /// # Errors
     ///
-    /// If connecting or `operation` fails, and [`ExitReason::Signal`] on a signal.
+    /// If connecting or `operation` fails, and [`Signal`](crate::exit::ExitReason::Signal) on a signal.
     pub fn run(&self, operation: impl AsyncFnOnce(&Client) -> Result<()>) -> Result<()> {
         self.run_parallel(1, operation)
     }
