@@ -19,6 +19,7 @@ use crate::{
     cluster::WAIT_TIMEOUT,
     outside,
     processes::{kill, until_gone},
+    resp::Raw,
     values::Value,
 };
 
@@ -94,6 +95,10 @@ async fn check_direct_transfers(flags: &str, admin_ports: &[u16]) {
     assert!(bucket.get("key").await.unwrap() == value[..]);
     assert!(!bucket.found_nodes_unreachable());
     for port in admin_ports {
+        // The S3 port is shared, so only this request is certain to reach a follower.
+        let mut redis = Raw::connect(format!("{CACHE}:{}", port - 2).parse().unwrap()).await;
+        assert_eq!(redis.ask("SET key value").await, "+OK");
+
         let admin = format!("{CACHE}:{port}").parse().unwrap();
         let (_, metrics) = http::get(admin, "/metrics", WAIT_TIMEOUT).await.unwrap();
         let metrics = String::from_utf8_lossy(&metrics);

@@ -68,6 +68,11 @@ impl Replicas {
                 .collect(),
             held: Vec::new(),
         };
+        // A follower looks for the leader's Redis port at the IP address of its peer port.
+        let peer_ip = match redis.ip() {
+            ip if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
+            ip => ip,
+        };
         // Client ports come first, so that they get their usual numbers if two series overlap.
         let redis = ports.series(redis, count)?;
         let tls = tls.map(|first| ports.series(first, count)).transpose()?;
@@ -89,7 +94,7 @@ impl Replicas {
                 s3: s3.as_ref().map(|s3| s3[number]),
                 mirror: mirror.as_ref().map(|mirror| mirror[number]),
                 admin: admin[number],
-                peer: ports.take(any)?,
+                peer: ports.take((peer_ip, 0).into())?,
                 nodes: ports.take(any)?,
             });
         }
