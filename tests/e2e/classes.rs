@@ -6,6 +6,7 @@ use redis::AsyncCommands;
 
 use crate::{
     cluster::{Cluster, Node, Options, until},
+    processes::until_gone,
     scratch::Scratch,
     stored::Stored,
     values::Value,
@@ -142,6 +143,8 @@ async fn disk_class_survives_node_and_disk_failures() {
             .unwrap()
             .member;
         end(&node);
+        // A drained process outlives its membership, and must not be taken for its successor.
+        until_gone(node.pids[0]).await;
         until("the member is removed", async || {
             cluster
                 .pool()

@@ -15,7 +15,7 @@ use crate::{
     cluster::{Certificates, Cluster, Options, Replica, WAIT_TIMEOUT, until},
     hibernation::{hibernating, until_an_idle_cache_sleeps},
     outside,
-    processes::{kill, ports},
+    processes::{kill, ports, until_gone},
     replicas::roles,
     resp::Raw,
     scratch::Scratch,
@@ -249,6 +249,8 @@ async fn gateway_uses_a_socket_only_while_another_proxy_leads() {
     until_sockets(&first, second).await;
 
     kill(second.process, Signal::TERM);
+    // It serves for a moment longer, so one successful write would not show that its term has ended.
+    until_gone(second.process).await;
     until_sockets(&first, &first).await;
 }
 

@@ -285,8 +285,8 @@ async fn attributes_survive_a_failover_and_are_revalidated() {
     client.revalidate(&"s/kept".into()).await.unwrap();
     let owner = attributes(&client, "s/kept").await;
     assert_eq!(owner.get("x-amz-meta-owner"), Some("you"));
-    assert_eq!(
-        head(&client, "s/kept").await.unwrap().version,
-        before[0].version
-    );
+    // The version may be new: another `Last-Modified` counts as a change, because not every ETag shows one.
+    let earlier = before[0].attributes.as_ref().unwrap();
+    assert_eq!(owner.get("etag").unwrap(), earlier.get("etag").unwrap());
+    assert_eq!(get(&cluster, "s/kept").await.unwrap(), "abc");
 }

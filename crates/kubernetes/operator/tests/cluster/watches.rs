@@ -146,7 +146,13 @@ async fn deleted_objects_return_with_current_and_previous_permissions() {
             assert!(world.object(kind, name).is_some(), "{kind:?}");
             world.settle("media").await;
             pass(&world, 30).await;
-            assert!(idle_minute(&world).await.len() < 60, "it has settled again");
+            // A forbidden watch is retried at random times. Its list reports each of the four changes
+            // once more, which costs that minute another read of the whole cache.
+            let mut counts = Vec::new();
+            while counts.last().is_none_or(|count| *count >= 60) {
+                assert!(counts.len() < 5, "it does not settle again: {counts:?}");
+                counts.push(idle_minute(&world).await.len());
+            }
         }
         operator.abort();
     }
