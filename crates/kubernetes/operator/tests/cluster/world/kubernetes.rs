@@ -124,6 +124,10 @@ pub(super) fn schedule(store: &mut Store) {
     }
 }
 
+fn is_unschedulable(pod: &Value) -> bool {
+    pod["status"]["conditions"][0]["reason"] == "Unschedulable"
+}
+
 /// Returns the bytes of memory that a pod requests.
 pub(crate) fn requested(pod: &Value) -> u64 {
     let memory = pod["spec"]["containers"][0]["resources"]["requests"]["memory"].as_str();
@@ -196,13 +200,19 @@ fn roll_out(store: &mut Store, at: &Key, mut deployment: Value, replicas: u64) {
     let wanted: Vec<String> = (0..replicas)
         .map(|it| format!("{name}-{revision}-{it}"))
         .collect();
-    let (there, old): (Vec<_>, Vec<_>) = pods.partition(|(key, _)| wanted.contains(&key.1));
+    let (there, mut old): (Vec<_>, Vec<_>) = pods.partition(|(key, _)| wanted.contains(&key.1));
     let is_ready = |pod: &Value| pod["status"]["conditions"][0]["status"] == "True";
     let are_there = there.len() == wanted.len() && there.iter().all(|(_, pod)| is_ready(pod));
     if are_there {
         for (key, _) in &old {
             store.remove(key);
         }
+    } else if there.iter().any(|(_, pod)| is_unschedulable(pod)) {
+        // Kubernetes needs room for only one further pod: it stops an old one for each that is ready.
+        let ready = there.iter().chain(&old).filter(|(_, pod)| is_ready(pod));
+        let surplus = ready.count().saturating_sub(wanted.len());
+        let stopped = old.extract_if(.., |(_, pod)| is_ready(pod)).take(surplus);
+        stopped.for_each(|(key, _)| drop(store.remove(&key)));
     }
     let sources = &template["spec"]["volumes"][0]["projected"]["sources"];
     let has_secrets = sources.as_array().into_iter().flatten().all(|source| {
