@@ -50,6 +50,7 @@ pub use pool::{CommitOutcome, Holders, Incident, Pool};
 pub use read::Reader;
 pub use read_retry::{ReadError, ReadRetry, retry_pauses};
 pub use source::{DynSource, Pieces, Source, Stream, zeros};
+pub use unit::full_node_pauses;
 pub use write::{
     Upload,
     duplicate::duplicate,

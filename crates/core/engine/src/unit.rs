@@ -1,6 +1,6 @@
 //! Sends a unit to its member.
 
-use std::{future::Future, time::Duration};
+use std::{future::Future, iter, time::Duration};
 
 use bytes::Bytes;
 use infinicache_wire::{ChunkId, MemberId, Reply, Request, WriteId, checksum};
@@ -42,19 +42,26 @@ pub(crate) fn put<P: Pool, F: FnOnce() + Send>(
     }
 }
 
-/// Sends a request that stores data, and retries while the node is full. Capacity was reserved, but
-/// the request may arrive just before the evicted chunks are freed.
+/// Returns the delays between the requests to a full node. Capacity was reserved, but a request may
+/// arrive just before the evicted chunks are freed.
+pub fn full_node_pauses() -> impl Iterator<Item = Duration> + Send {
+    iter::successors(Some(FIRST_FULL_PAUSE), |pause| Some(*pause * 2))
+        .take_while(|pause| *pause <= LAST_FULL_PAUSE)
+}
+
+/// Sends a request that stores data, and retries while the node is full.
 pub(crate) async fn store_with_retry(
     link: &impl NodeLink,
     request: Request,
     sent: impl FnOnce() + Send,
 ) -> Reply {
-    let mut pause = FIRST_FULL_PAUSE;
+    let mut pauses = full_node_pauses();
     let mut reply = link.call_noting(request.clone(), sent).await;
-    while reply == Reply::Full && pause <= LAST_FULL_PAUSE {
+    while reply == Reply::Full
+        && let Some(pause) = pauses.next()
+    {
         time::sleep(pause).await;
         reply = link.call(request.clone()).await;
-        pause *= 2;
     }
     reply
 }

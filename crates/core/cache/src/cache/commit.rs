@@ -16,7 +16,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use infinicache_engine::{CommitOutcome, Error, Expiry, WriteOptions};
+use infinicache_engine::{CommitOutcome, Error, Expiry, WriteOptions, full_node_pauses};
 use infinicache_erasure::{Code, Geometry};
 use infinicache_host::{boxed, fail_point, stall_point, sync_point};
 use infinicache_membership::{
@@ -443,14 +443,19 @@ impl Commits {
                 index,
             })
         };
-        let mut finish = Finish {
-            members,
-            quorum: FinishQuorum::new(members.len()),
-            gone: Vec::new(),
-        };
-        self.quorum.call_fast(request, &mut finish).await;
         let spare = write.code.parity();
-        self.quorum.call(spare, request, &mut finish).await;
+        let mut pauses = full_node_pauses();
+        let finish = loop {
+            let mut finish = Finish::new(members);
+            self.quorum.call_fast(request, &mut finish).await;
+            self.quorum.call(spare, request, &mut finish).await;
+            // A write that is on all nodes has no substitute for a full one. The others just reply again.
+            let may_succeed = finish.is_any_full && finish.is_reached(&self.membership);
+            match pauses.next() {
+                Some(pause) if may_succeed => time::sleep(pause).await,
+                _ => break finish,
+            }
+        };
         // If the write was aborted meanwhile, its `Free` may have been lost with a link while this
         // call completed the chunk over the next link.
         if self.writes.open().get(write.id).is_none() {
@@ -491,12 +496,26 @@ struct Finish<'a> {
     quorum: FinishQuorum,
     /// Members that have exited or were lost, and must leave the view.
     gone: Vec<MemberId>,
+    /// True if a member had no room for the label.
+    is_any_full: bool,
+}
+
+impl<'a> Finish<'a> {
+    fn new(members: &'a [Arc<Member>]) -> Self {
+        Self {
+            members,
+            quorum: FinishQuorum::new(members.len()),
+            gone: Vec::new(),
+            is_any_full: false,
+        }
+    }
 }
 
 impl Quorum for Finish<'_> {
     fn record_reply(&mut self, index: u8, member: MemberId, reply: Option<&Reply>) -> bool {
         let is_complete = matches!(reply, Some(Reply::Done { .. }));
         self.quorum.record_reply(index, is_complete);
+        self.is_any_full |= reply == Some(&Reply::Full);
         self.gone.extend(reply.is_none().then_some(member));
         true
     }
