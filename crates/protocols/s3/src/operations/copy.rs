@@ -34,25 +34,34 @@ pub(crate) async fn object(call: Call) -> Result<Response> {
     let destination = Destination::of(&call)?;
     let source = Source::of(&call).await?;
     let copying = async move {
-        if let Destination::Bucket(target) = &destination
-            && let Some(name) = target.name_of(source.origin.as_ref())
-        {
-            if call.bucket.mode != WriteMode::Back {
-                return Through::new(&call, target.clone()).copy(name).await;
-            } else if let Some(outcome) = within_origin(&call, target, &source).boxed().await? {
-                return Ok(outcome);
-            }
-        }
         // S3 copies a source that is replaced meanwhile. A stream that fails has stored nothing.
         for _ in 1..MAX_ATTEMPTS {
-            match admit_and_store(&call, &source).boxed().await {
+            match attempt(&call, &destination, &source).boxed().await {
                 Err(error) if error == S3Error::OBJECT_CHANGED => {}
                 result => return result,
             }
         }
-        admit_and_store(&call, &source).boxed().await
+        attempt(&call, &destination, &source).boxed().await
     };
     response::eventually(copying.boxed()).await
+}
+
+/// Copies the current version of `source`, with the origin's help if it has both objects.
+async fn attempt(
+    call: &Call,
+    destination: &Destination,
+    source: &Source,
+) -> Result<response::Outcome> {
+    if let Destination::Bucket(target) = destination
+        && let Some(name) = target.name_of(source.origin.as_ref())
+    {
+        if call.bucket.mode != WriteMode::Back {
+            return Through::new(call, target.clone()).copy(name).await;
+        } else if let Some(outcome) = within_origin(call, target, source).boxed().await? {
+            return Ok(outcome);
+        }
+    }
+    admit_and_store(call, source).boxed().await
 }
 
 /// Copies the current version of `source` without the origin's help.
