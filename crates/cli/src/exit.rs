@@ -26,6 +26,9 @@ Exit status:
   6    timed out or unreachable; retrying may help
   130  interrupted";
 
+/// The exit status for a missing key, or a condition that was not met.
+pub const NOT_FOUND: u8 = 3;
+
 /// Returns the text that `--help` shows below the options: `examples` and the exit statuses.
 pub fn help(examples: &str) -> String {
     format!("Examples:\n{examples}\n\n{STATUSES}")
@@ -64,6 +67,9 @@ pub enum ExitReason {
          own --store"
     )]
     StoreTaken(String),
+    /// There is no such key, and the cache may have a model of that name.
+    #[error("no such key; for a hub's model, write {0}")]
+    MissingScheme(String),
     /// Some files of a directory were not transferred.
     #[error("{summary}")]
     Incomplete {
@@ -77,7 +83,11 @@ pub enum ExitReason {
 impl ExitReason {
     fn status(&self) -> u8 {
         match self {
-            Self::NoSuchKey | Self::NotRecursive | Self::KeyExists | Self::KeyMissing => 3,
+            Self::NoSuchKey
+            | Self::NotRecursive
+            | Self::MissingScheme(_)
+            | Self::KeyExists
+            | Self::KeyMissing => NOT_FOUND,
             // Shells report death by a signal as 128 plus its number. SIGPIPE is 13.
             Self::OutputClosed => 128 + 13,
             Self::Signal(number) => 128 + number,
@@ -170,7 +180,7 @@ pub fn status(error: &anyhow::Error) -> u8 {
 
 fn status_of_client(error: &ClientError) -> u8 {
     match error.kind() {
-        ErrorKind::NotFound | ErrorKind::PreconditionFailed => 3,
+        ErrorKind::NotFound | ErrorKind::PreconditionFailed => NOT_FOUND,
         ErrorKind::Lost => 4,
         ErrorKind::NoRoom | ErrorKind::InvalidInput | ErrorKind::Unauthorized => REFUSED,
         _ if error.is_retryable() => 6,
@@ -183,7 +193,7 @@ fn status_of_client(error: &ClientError) -> u8 {
 /// Returns the exit status for an error from an administrative request.
 fn status_of_proxy(error: &ProxyError) -> u8 {
     match error {
-        ProxyError::Miss => 3,
+        ProxyError::Miss => NOT_FOUND,
         ProxyError::Lost { .. } => 4,
         ProxyError::OutOfMemory(_) | ProxyError::Refused(_) => REFUSED,
         ProxyError::TimedOut(_)

@@ -199,6 +199,31 @@ pub async fn optional_proxies(servers: &Servers) -> Option<ProxySet> {
     connecting.await.ok()?.ok()
 }
 
+/// Adds advice to the `error` for a missing plain key, if that looks like a model and the cache has a mirror. It may
+/// connect, and must be called outside a runtime.
+pub fn suggest_model(servers: &Servers, name: &Name, error: anyhow::Error) -> anyhow::Error {
+    let url = format!("hf://{name}");
+    let is_model = matches!(name, Name::Key(key) if key.contains(&b'/'))
+        && matches!(Name::parse(&url), Ok(Name::Repository(_)));
+    let is_missing = exit::status(&error) == exit::NOT_FOUND;
+    let Some(object) = name.object().filter(|_| is_model && is_missing) else {
+        return error;
+    };
+    let asking = async {
+        servers.mirror_url().await?;
+        anyhow::Ok(!has_bucket(servers, &object.bucket).await?)
+    };
+    let mut is_likely = false;
+    let asked = connect::run_unconnected(async || {
+        is_likely = time::timeout(OPTIONAL_TIMEOUT, asking).await??;
+        Ok(())
+    });
+    if asked.is_err() || !is_likely {
+        return error;
+    }
+    ExitReason::MissingScheme(url).into()
+}
+
 /// Returns the error for a command that cannot be applied to `name`.
 pub fn unsupported(name: &Name, reason: &str) -> anyhow::Error {
     ExitReason::Invalid(format!("{:?}: {reason}", name.to_string())).into()

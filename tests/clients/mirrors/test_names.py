@@ -210,6 +210,9 @@ class Commands(WithBuckets):
         self.check("warm hf://acme/tiny")
         self.check("evict acme/tiny", "write hf://acme/tiny")
         self.check("warm acme/tiny", (5, "hf://"))
+        for command in "get", "stat":
+            self.check(f"{command} acme/tiny", (3, "write hf://acme/tiny"))
+            self.check(f"{command} models/absent", (3, "no such key$"))
         self.check("warm hf://acme/gated", (5, "HF_TOKEN"))
         self.check("warm --pin hf://acme/gated", (1, "credentials-file"), HF_TOKEN=self.hub.token("alice"))
         self.check(f"get hf://acme/gated {self.sandbox.directory()}", (5, "HF_TOKEN"))

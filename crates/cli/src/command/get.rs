@@ -123,7 +123,9 @@ impl Get {
                 return Err(name::unsupported(&name, reason));
             }
         };
-        result.with_context(|| format!("cannot get {shown} from {}", self.servers))
+        result
+            .map_err(|error| name::suggest_model(&self.servers, &name, error))
+            .with_context(|| format!("cannot get {shown} from {}", self.servers))
     }
 
     fn output(&self) -> Option<&Path> {
@@ -170,7 +172,7 @@ impl Get {
         let (first, info) = match reading.await {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 let below = ListOptions::default().prefix(format!("{}/", object.key));
-                let page = bucket.list(&below).await;
+                let page = bucket.list(&below.limit(1)).await;
                 let is_directory = page.is_ok_and(|page| !page.objects.is_empty());
                 ensure!(!is_directory, ExitReason::NotRecursive);
                 return Err(self.explain(error));

@@ -23,7 +23,7 @@ use crate::{
     exit::{self, ExitReason},
     inventory::Port,
     key::Key,
-    name::Naming,
+    name::{self, Naming},
 };
 
 const EXAMPLES: &str = "  \
@@ -69,7 +69,9 @@ impl Stat {
             exit::print(&output)
         };
         let what = || format!("cannot stat {} on {}", self.key, self.servers);
-        run_unconnected(stat).with_context(what)
+        run_unconnected(stat)
+            .map_err(|error| name::suggest_model(&self.servers, &name, error))
+            .with_context(what)
     }
 
     fn show(&self, summary: &Summary) -> String {

@@ -39,8 +39,8 @@ const EXAMPLES: &str = "  \
 /// How often the progress of an object is requested. The leader's timeouts bound its fetches.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-const NO_ORIGIN: &str = "no policy gives this prefix an origin; for a bucket, write NAME/ or NAME/PREFIX, \
-    and for a hub's model, hf://OWNER/NAME";
+const NO_ORIGIN: &str = "no policy gives this prefix an origin; for a bucket, check its name and write NAME/ or \
+    NAME/PREFIX, and for a hub's model, hf://OWNER/NAME";
 
 #[derive(Args)]
 #[command(
