@@ -2,7 +2,8 @@
 //!
 //! In each round it lists every pin at its origin, checks that it fits, protects it from eviction,
 //! and fetches what is missing. A round starts when a client changes the list, when pinned pages
-//! are lost, and after `--pin-interval`. Without pins it sends no request, so the cache stays idle.
+//! are lost or a write leaves them out, and after `--pin-interval`. Without pins it sends no request, so
+//! the cache stays idle.
 //!
 //! It also adds the sources of `--preload-pinned` to the list, and loads those of `--preload`.
 
@@ -151,7 +152,9 @@ impl PinKeeper {
         let mut failures = 0;
         loop {
             let began = clock::now();
+            let uncached_writes = self.cache.uncached_pinned_writes();
             let result = self.round().await;
+            let gap = self.until_gap(uncached_writes);
             if let Err(error) = &result {
                 self.record_list_failure(error);
             }
@@ -161,20 +164,23 @@ impl PinKeeper {
                 .max((clock::now() - began).min(self.interval) * 4);
             if result.unwrap_or(false) {
                 failures = 0;
-                clock::within(pause, self.until_loss()).await;
+                clock::within(pause, gap).await;
             } else {
                 // A pin that keeps failing must not delay the repair of the others.
-                clock::within(RETRY.wait(failures).min(pause), self.until_loss()).await;
+                clock::within(RETRY.wait(failures).min(pause), gap).await;
                 failures += 1;
             }
         }
     }
 
-    async fn until_loss(&self) {
+    /// Waits until pinned pages are lost, or there have been more than `uncached_writes`.
+    async fn until_gap(&self, uncached_writes: u64) {
         let complete = self.cache.kept().pinned_bytes;
         loop {
             time::sleep(RETRY.wait(0)).await;
-            if self.cache.kept().pinned_bytes < complete {
+            if self.cache.kept().pinned_bytes < complete
+                || self.cache.uncached_pinned_writes() > uncached_writes
+            {
                 return;
             }
         }

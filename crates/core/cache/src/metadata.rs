@@ -99,6 +99,8 @@ pub(crate) struct Metadata {
     pub(crate) models: Models,
     /// The version of the list of pins that the catalog follows.
     pub(crate) applied_pins: Mutex<Option<Version>>,
+    /// The number of pinned objects that were written to their origin without being cached whole.
+    pub(crate) uncached_pinned_writes: AtomicU64,
     /// Held while a request visits all objects, so that such requests take at most one core.
     pub(crate) survey: Arc<tokio::sync::Mutex<()>>,
     pub(crate) probation: Probation,
@@ -142,6 +144,7 @@ impl Metadata {
             origin_records: OriginRecords::default(),
             models: Models::default(),
             applied_pins: Mutex::default(),
+            uncached_pinned_writes: AtomicU64::new(0),
             survey: Arc::default(),
             probation: Probation::default(),
             recent_writes: RecentWrites::default(),

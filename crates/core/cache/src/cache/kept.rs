@@ -173,6 +173,11 @@ impl Cache {
         Some(self.metadata().peek(&key)?.0.version())
     }
 
+    /// Returns how many pinned objects were written without being cached whole, as happens in a full pool.
+    pub fn uncached_pinned_writes(&self) -> u64 {
+        self.metadata().uncached_pinned_writes.load(Relaxed)
+    }
+
     /// Returns the smallest quota that applies to `key` in `database`.
     pub fn quota_of(&self, database: Database, key: &[u8]) -> Option<u64> {
         let quotas = self.metadata().quotas.of(&database.encode(key));

@@ -1,7 +1,7 @@
 //! Makes the extents of a write the cached bytes of the object that its origin now has. A flush and a
 //! write through both end here.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use infinicache_wire::{Attributes, pages::Record};
 
@@ -27,6 +27,12 @@ pub(crate) async fn adopt(
     heads::install(held, &origin);
     // If this fails, the object is served with a head that only this leader has, until a retry.
     heads::commit_listing(held, &origin).await;
+    let catalog = &metadata.catalog;
+    let is_pinned = catalog.retention().is_pinned(&origin.key);
+    let gaps = || catalog.gaps(&origin, &(0..origin.record.size), |_| true);
+    if is_pinned && !gaps().is_empty() {
+        metadata.uncached_pinned_writes.fetch_add(1, Relaxed);
+    }
     origin
 }
 

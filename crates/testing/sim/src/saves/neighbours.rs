@@ -1,8 +1,12 @@
 //! What shares the pool with the saves, and must not suffer from them.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
-use infinicache_wire::pins::{Pin, PinState};
+use infinicache_wire::{
+    contents::Scope,
+    pins::{Pin, PinState},
+};
+use tokio::time::timeout;
 
 use super::{
     client::{cache_key, request},
@@ -19,6 +23,9 @@ use crate::{
     values::bytes_of,
     writable_origin::OriginFault,
 };
+
+/// How soon a write under a pin must be cached. It must not wait for `--pin-interval`.
+const PINNED_WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The values that were stored before the saves began, by key.
 pub(super) struct Neighbours(Vec<(String, u64)>);
@@ -85,6 +92,7 @@ impl Neighbours {
         self.0.push((best.clone(), id));
         job.until_flushed().await?;
         until_pinned(job).await?;
+        until_cached(job, &best).await?;
 
         job.set_origin_fault(Some((OriginFault::Down, 100)));
         if chance(50) {
@@ -104,6 +112,19 @@ impl Neighbours {
         job.set_origin_fault(None);
         Ok(())
     }
+}
+
+/// Waits until all bytes of `key` are cached. A full pool sends a write through without keeping them.
+async fn until_cached(job: &Job, key: &str) -> Outcome {
+    let cached = eventually(|| async {
+        let leader = job.leader().await?;
+        let contents = leader.contents(cache_key(key).into(), Scope::Key.into());
+        let usage = contents.await.map_err(|error| error.to_string())?.total();
+        let is_cached = usage.bytes > 0 && usage.cached_bytes == usage.bytes;
+        is_cached.then_some(()).ok_or_else(String::new)
+    });
+    let in_time = timeout(PINNED_WRITE_TIMEOUT, cached).await;
+    in_time.unwrap_or_else(|_| Err(format!("{key} is pinned, but not cached")))
 }
 
 async fn until_pinned(job: &Job) -> Outcome {
