@@ -55,7 +55,7 @@ use parking_lot::Mutex;
 
 use self::{
     backlog::{
-        Backlog, Backlogs,
+        Backlog, Backlogs, VANISHED,
         queue::{Entry, Queue, State},
     },
     catalog::{Catalog, Object, ObjectRef, Tally, retention::is_pin_list},
@@ -314,6 +314,7 @@ impl Metadata {
         let is_visible = |entry: &Entry| match entry.state {
             State::Abandoned => false,
             State::Lost => true,
+            _ if entry.is_released => false,
             _ => !entry.is_through || self.entry_object(&entry.key).is_some(),
         };
         if is_visible(latest) {
@@ -333,14 +334,31 @@ impl Metadata {
     }
 
     /// Returns what the last unflushed write or delete has made of a stored key, if it has one.
-    pub(crate) fn unflushed(&self, key: &[u8]) -> Option<Option<ObjectRef>> {
-        let backlog = self
-            .backlogs
-            .of(key)
-            .filter(|_| !fail_point("reads_see_the_backlog"))?;
+    ///
+    /// # Errors
+    ///
+    /// Fails if the head of that write has just vanished. The origin may have it, or still get it, so the key must
+    /// not appear deleted.
+    pub(crate) fn read_unflushed(&self, key: &[u8]) -> Result<Option<Option<ObjectRef>>, Error> {
+        let backlog = self.backlogs.of(key);
+        let Some(backlog) = backlog.filter(|_| !fail_point("reads_see_the_backlog")) else {
+            return Ok(None);
+        };
         let queue = backlog.queue();
-        let entry = self.visible_entry(&queue, queue.latest(key)?)?;
-        Some(self.entry_value(entry))
+        let latest = queue.latest(key);
+        let Some(entry) = latest.and_then(|latest| self.visible_entry(&queue, latest)) else {
+            return Ok(None);
+        };
+        let value = self.entry_value(entry);
+        if value.is_none() && !entry.is_absent() && !fail_point("vanished_write_is_not_absent") {
+            return Err(Error::Unreachable(VANISHED.into()));
+        }
+        Ok(Some(value))
+    }
+
+    /// Like [`Self::read_unflushed`], for callers to which no value only means that nothing is cached.
+    pub(crate) fn unflushed(&self, key: &[u8]) -> Option<Option<ObjectRef>> {
+        self.read_unflushed(key).unwrap_or(Some(None))
     }
 
     /// Like [`Self::peek`], but prefers an unflushed write.

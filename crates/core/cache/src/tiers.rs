@@ -118,7 +118,7 @@ impl Tiers {
         }
         let metadata = cache.metadata();
         if metadata.backlogs.of(key).is_some() {
-            if let Some(written) = metadata.unflushed(key) {
+            if let Some(written) = metadata.read_unflushed(key)? {
                 if let Some(ObjectRef(head)) = &written {
                     head.reference_bit().set_read();
                 }

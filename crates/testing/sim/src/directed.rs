@@ -225,6 +225,9 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::FrozenWorker => hosts::play(world, transfers::frozen_worker(world.clone())).await,
         Directed::GivenUpWrite => hosts::play(world, write_back::given_up(world.clone())).await,
         Directed::LostBacklog => hosts::play(world, write_back::loss(world.clone())).await,
+        Directed::LostAfterFlush => {
+            hosts::play(world, write_back::loss_after_flush(world.clone())).await
+        }
         Directed::FullBacklog => hosts::play(world, write_back::bound(world.clone())).await,
         Directed::IdleBacklog => hosts::play(world, write_back::idle(world.clone())).await,
         Directed::BacklogGrowth => hosts::play(world, backlog_hosts::growth(world.clone())).await,

@@ -483,6 +483,11 @@ pub const RULES: &[Rule] = &[
         "an unflushed write is spread over the remaining hosts after a repair",
     ),
     rule(
+        "published_write_is_released",
+        Directed::LostAfterFlush,
+        "a write whose bytes are lost after its publication is read from the origin",
+    ),
+    rule(
         "readmitted_after_removal",
         Directed::BackTooSoon,
         "a removed member is reconciled and readmitted only after its removal is committed",
@@ -611,6 +616,11 @@ pub const RULES: &[Rule] = &[
         "unordered_follows_commit",
         Directed::UnorderedWrites,
         "an unordered write follows all earlier ones that are ordered",
+    ),
+    rule(
+        "vanished_write_is_not_absent",
+        Directed::LostAfterFlush,
+        "a write whose head is gone does not appear deleted unless it is reported as lost",
     ),
     rule(
         "view_quorum",

@@ -336,6 +336,8 @@ pub enum Directed {
     ReplacedSource,
     /// More nodes die than an unflushed object has parity.
     LostBacklog,
+    /// The nodes of a write die after its flush, while an earlier write keeps it in the backlog.
+    LostAfterFlush,
     /// A backlog reaches its bound, and the only proxy gets SIGTERM.
     FullBacklog,
     /// One of three hosts, or the only one, dies right after a write to a write-back bucket.
@@ -455,6 +457,7 @@ impl Directed {
         Self::DoubtfulOverwrite,
         Self::ReplacedSource,
         Self::LostBacklog,
+        Self::LostAfterFlush,
         Self::FullBacklog,
         Self::BacklogOnHosts,
         Self::BacklogGrowth,
@@ -490,6 +493,7 @@ impl Directed {
                 | Self::DoubtfulOverwrite
                 | Self::ReplacedSource
                 | Self::LostBacklog
+                | Self::LostAfterFlush
                 | Self::FullBacklog
                 | Self::BacklogOnHosts
                 | Self::BacklogGrowth
@@ -620,6 +624,7 @@ impl Directed {
             | Self::LargerHost
             | Self::LeasedInHandover
             | Self::LostBacklog
+            | Self::LostAfterFlush
             | Self::BacklogOnHosts
             | Self::BacklogGrowth
             | Self::BacklogDrain

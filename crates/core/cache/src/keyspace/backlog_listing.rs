@@ -7,7 +7,7 @@ use infinicache_pages::PageError;
 use infinicache_wire::listing::{ListEntry, ListPage, ListRequest, MAX_LIMIT};
 
 use super::Keyspace;
-use crate::metadata::backlog::Backlog;
+use crate::metadata::backlog::{Backlog, VANISHED};
 
 /// The unflushed objects by key. A deleted one is `None`.
 type Changes = BTreeMap<Bytes, Option<ListEntry>>;
@@ -20,7 +20,7 @@ impl Keyspace {
         request: &ListRequest,
     ) -> Result<ListPage, PageError> {
         // First, so that an object that is flushed meanwhile is in at least one of the two.
-        let changes = self.changes(backlog, request);
+        let changes = self.changes(backlog, request)?;
         let limit = request.limit.min(MAX_LIMIT);
         // A common prefix is `None`.
         let mut items = BTreeMap::<Bytes, Option<ListEntry>>::new();
@@ -79,7 +79,7 @@ impl Keyspace {
         Ok(page)
     }
 
-    fn changes(&self, backlog: &Backlog, request: &ListRequest) -> Changes {
+    fn changes(&self, backlog: &Backlog, request: &ListRequest) -> Result<Changes, PageError> {
         let prefix = self.keys.encode(&request.prefix);
         let queue = backlog.queue();
         let mut changes = Changes::new();
@@ -99,9 +99,12 @@ impl Keyspace {
                     version: entry.key.version,
                     attributes: it.0.attributes().and_then(|it| it.summary()),
                 });
+            if listed.is_none() && !entry.is_absent() {
+                return Err(PageError::Interrupted(VANISHED.into()));
+            }
             changes.insert(key, listed);
         }
-        changes
+        Ok(changes)
     }
 
     /// Returns whether a common prefix of the origin remains after `changes`.

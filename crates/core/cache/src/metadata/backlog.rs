@@ -29,6 +29,9 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use self::{flushed::FlushedObjects, ledger::Ledger, queue::Queue};
 use crate::keys::backlog_key::{EntryKey, backlog_of, bucket_of};
 
+/// The error for a read of a write whose head is gone, until the flusher has noticed that.
+pub(crate) const VANISHED: &str = "the nodes that had a recent write have just failed";
+
 /// The backlogs of the configured buckets, and any others that a previous leader has left.
 #[derive(Default)]
 pub(crate) struct Backlogs {

@@ -2,6 +2,7 @@
 
 use std::slice;
 
+use bytes::Bytes;
 use infinicache_engine::Error;
 use infinicache_wire::{
     Attributes,
@@ -28,17 +29,14 @@ use crate::{
 pub(super) async fn replace_cached(cache: &Cache, entry: &Entry) -> Result<(), Error> {
     let metadata = cache.metadata();
     let owner = &entry.key.owner;
-    let Some((source, name)) = metadata.policies.origin(owner) else {
+    let Some((source, _)) = metadata.policies.origin(owner) else {
         return Ok(());
     };
     // The origin still has the cached version, which may be the last good checkpoint.
     if entry.state == State::Abandoned && !entry.is_in_doubt {
         return Ok(());
     }
-    metadata.backlogs.flushed.announce(owner);
-    source.invalidate_listings(name);
-    let held = cache.lock(slice::from_ref(owner)).await;
-    held.delete(owner).await?;
+    let held = forget_cached(cache, owner).await?;
     if let State::Published(etag) = &entry.state
         && !entry.key.is_delete
         && !is_pool_stopping(cache)
@@ -55,6 +53,18 @@ pub(super) async fn replace_cached(cache: &Cache, entry: &Entry) -> Result<(), E
         }
     }
     Ok(())
+}
+
+/// Drops what the cache knows about the origin's version of a stored key. The result has the key's lock.
+pub(super) async fn forget_cached(cache: &Cache, owner: &Bytes) -> Result<Cache, Error> {
+    let metadata = cache.metadata();
+    metadata.backlogs.flushed.announce(owner);
+    if let Some((source, name)) = metadata.policies.origin(owner) {
+        source.invalidate_listings(name);
+    }
+    let held = cache.lock(slice::from_ref(owner)).await;
+    held.delete(owner).await?;
+    Ok(held)
 }
 
 /// Describes the origin's object that an entry has become. It keeps the entry's version and ETag, so

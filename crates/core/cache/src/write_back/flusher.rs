@@ -15,7 +15,7 @@ use tracing::{debug, error, warn};
 
 use super::{
     append::clear_tail,
-    cached::replace_cached,
+    cached::{forget_cached, replace_cached},
     decisions,
     store::{Head, intact, is_pool_stopping, store_name},
     transfer::{ConditionForms, SETTLE_TIMEOUTS, Transfer},
@@ -227,6 +227,7 @@ impl Flusher<'_> {
         let Self { cache, backlog } = self;
         let entries = Vec::from_iter(backlog.queue().entries().cloned());
         let mut unnamed = Vec::new();
+        let mut published = Vec::new();
         for entry in entries {
             tokio::task::consume_budget().await;
             let key = &entry.key;
@@ -238,11 +239,24 @@ impl Flusher<'_> {
                     lose(cache, current);
                 }
             });
+            if matches!(entry.state, State::Published(_)) && !entry.is_released {
+                published.push(key.clone());
+            }
             if !entry.is_gap() && cache.metadata().catalog.peek(&key.encode()).is_none() {
                 unnamed.push(entry.key);
             }
         }
         let elapsed = clock::now() - began;
+        // A published entry stays in the queue for as long as an earlier, concurrent one is held.
+        for key in published {
+            // First, or its readers would get the version that it has replaced.
+            if fail_point("published_write_is_released")
+                || forget_cached(cache, &key.owner).await.is_err()
+            {
+                break;
+            }
+            backlog.queue().release(&key);
+        }
         // The next leader needs the names.
         for key in unnamed {
             if store_name(cache, backlog, &key).await.is_err() {

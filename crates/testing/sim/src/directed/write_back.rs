@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use futures_util::future::join;
 use infinicache_host::simulation::range;
 use infinicache_wire::write_back::{BacklogReply, BacklogRequest};
 use parking_lot::MutexGuard;
@@ -34,7 +35,7 @@ pub(super) fn swarm(directed: Directed) -> Swarm {
             node_memory: 1 << 20,
             ..of((6, 4, 2))
         },
-        Directed::LostBacklog => of((5, 4, 1)),
+        Directed::LostBacklog | Directed::LostAfterFlush => of((5, 4, 1)),
         Directed::IdleBacklog => of((5, 1, 1)),
         _ => Swarm {
             hosts: one_of(&["abc", "a"]),
@@ -182,6 +183,41 @@ pub(super) async fn loss(world: Arc<World>) -> Outcome {
     writer.end().await
 }
 
+/// A write that the origin has must never appear deleted or replaced by its predecessor, although its
+/// nodes die while it is in the backlog.
+pub(super) async fn loss_after_flush(world: Arc<World>) -> Outcome {
+    let mut writer = Writer::begin(&world, ",survive=nodes").await?;
+    writer.put("shard", SMALL).await?;
+    writer.until_flushed().await?;
+    // Concurrent writes are flushed in any order, but leave the backlog in the order of their commits.
+    let value = writer.expect("shard", Some(200_000));
+    let (forbidden, shard) = join(
+        writer.repeat(|at| s3::put(at, FORBIDDEN, vec![0; SMALL])),
+        writer.repeat(|at| s3::put(at, "shard", value.to_vec())),
+    )
+    .await;
+    forbidden.and(shard)?;
+    pause(3_000, 4_000).await;
+    if writer.origin().expected.is_empty() {
+        // Two nodes take the bytes with them, and all five also the entry's head.
+        for node in instances(&world).iter().take(one_of(&[2, 5])) {
+            kill_node(&world, node);
+        }
+        for _ in 0..50 {
+            match s3::get(writer.leader().s3(), "shard").await {
+                Ok(read) if read != value => return Err("a read gets the old version".into()),
+                Err(Failure::Error(code)) if code == "NoSuchKey" => {
+                    return Err("a flushed write appears deleted".into());
+                }
+                _ => pause(20, 150).await,
+            }
+        }
+        writer.check_reads().await?;
+    }
+    eventually(|| writer.give_up_forbidden(Vec::new())).await?;
+    writer.end().await
+}
+
 /// A delete that is given up with a forbidden write must not return with the next leader.
 pub(super) async fn given_up(world: Arc<World>) -> Outcome {
     let mut writer = Writer::begin(&world, ",survive=nodes").await?;
@@ -194,16 +230,7 @@ pub(super) async fn given_up(world: Arc<World>) -> Outcome {
     // This write keeps the cursor from passing the delete.
     writer.put("log", SMALL).await?;
     writer.repeat(|at| s3::delete_key(at, "last-good")).await?;
-    let decide = || async {
-        let leader = leader_client(&writer.leader());
-        let writes = queued_writes(&leader, BUCKET).await?;
-        let prefixes = vec![format!("{BUCKET}/last-")];
-        if let Some(decision) = give_up(&writes, &format!("{BUCKET}/{FORBIDDEN}"), prefixes) {
-            let decided = leader.backlog(&format!("{BUCKET}/").into(), decision).await;
-            decided.map_err(|error| error.to_string())?;
-        }
-        Ok(())
-    };
+    let decide = || writer.give_up_forbidden(vec![format!("{BUCKET}/last-")]);
     eventually(decide).await?;
     pause(0, one_of(&[60, 1_000])).await;
     fail_over(&world, &writer.leader()).await;
@@ -398,6 +425,17 @@ impl<'a> Writer<'a> {
             }
             _ => self.put(name, one_of(&[SMALL, LARGE])).await,
         }
+    }
+
+    /// Gives up the write of [`FORBIDDEN`] if it is queued, and the later ones with `prefixes`.
+    async fn give_up_forbidden(&self, prefixes: Vec<String>) -> Outcome {
+        let leader = leader_client(&self.leader());
+        let writes = queued_writes(&leader, BUCKET).await?;
+        if let Some(decision) = give_up(&writes, &format!("{BUCKET}/{FORBIDDEN}"), prefixes) {
+            let decided = leader.backlog(&format!("{BUCKET}/").into(), decision).await;
+            decided.map_err(|error| error.to_string())?;
+        }
+        Ok(())
     }
 
     /// Returns whether the leader would acknowledge the first unflushed write now.

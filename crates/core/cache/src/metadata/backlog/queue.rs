@@ -58,6 +58,8 @@ pub(crate) struct Entry {
     pub(crate) failure: Option<String>,
     /// True if that error concerns only this entry.
     pub(crate) is_rejected: bool,
+    /// True if readers get it from the origin, because its bytes were lost after its publication.
+    pub(crate) is_released: bool,
 }
 
 impl Entry {
@@ -72,6 +74,11 @@ impl Entry {
     /// Returns whether it stands for entries of which no copy was recovered.
     pub(crate) fn is_gap(&self) -> bool {
         self.key.version == Version::default()
+    }
+
+    /// Returns whether it is correct to tell readers that its object does not exist.
+    pub(crate) fn is_absent(&self) -> bool {
+        self.key.is_delete || self.state == State::Lost || self.is_gap()
     }
 
     pub(crate) fn is_finished(&self) -> bool {
@@ -225,6 +232,14 @@ impl Queue {
             if entry.state == State::Abandoned {
                 self.hide(sequence);
             }
+        }
+    }
+
+    /// Sends the readers of a published entry to the origin.
+    pub(crate) fn release(&mut self, key: &EntryKey) {
+        let entry = self.entries.get_mut(&key.sequence);
+        if let Some(entry) = entry.filter(|entry| entry.key == *key) {
+            entry.is_released = true;
         }
     }
 
