@@ -226,7 +226,7 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::GivenUpWrite => hosts::play(world, write_back::given_up(world.clone())).await,
         Directed::LostBacklog => hosts::play(world, write_back::loss(world.clone())).await,
         Directed::LostAfterFlush => {
-            hosts::play(world, write_back::loss_after_flush(world.clone())).await
+            hosts::play(world, write_back::loss_after_flush(world.clone())).await;
         }
         Directed::FullBacklog => hosts::play(world, write_back::bound(world.clone())).await,
         Directed::IdleBacklog => hosts::play(world, write_back::idle(world.clone())).await,
