@@ -130,7 +130,7 @@ pub async fn run(plan: Plan) -> Result<()> {
     };
     let claiming = async {
         // Wait before claiming: a cache with an invalid configuration must not stop a running one.
-        proxy::until_ok(plan::reachable(plan.admin), "/healthz").await;
+        proxy::until_ok(own_address::reachable(plan.admin), "/healthz").await;
         claim.hold().await
     };
     let served = tokio::select! {

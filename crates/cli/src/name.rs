@@ -14,7 +14,7 @@ use tokio::time;
 use crate::{
     connect::{self, Servers},
     exit::{self, ExitReason},
-    key::Key,
+    key::{Key, escape},
 };
 
 /// How long the Redis port may take to answer a command that can do without it. A firewall may hide that port.
@@ -199,14 +199,24 @@ pub async fn optional_proxies(servers: &Servers) -> Option<ProxySet> {
     connecting.await.ok()?.ok()
 }
 
+/// Returns the URL, escaped for a terminal, of the model that `name` would be with `hf://` in front.
+pub fn as_model(name: &Name) -> Option<String> {
+    let Name::Key(key) = name else {
+        return None;
+    };
+    let url = format!("hf://{}", escape(key));
+    let is_model = key.contains(&b'/') && matches!(Name::parse(&url), Ok(Name::Repository(_)));
+    is_model.then_some(url)
+}
+
 /// Adds advice to the `error` for a missing plain key, if that looks like a model and the cache has a mirror. It may
 /// connect, and must be called outside a runtime.
 pub fn suggest_model(servers: &Servers, name: &Name, error: anyhow::Error) -> anyhow::Error {
-    let url = format!("hf://{name}");
-    let is_model = matches!(name, Name::Key(key) if key.contains(&b'/'))
-        && matches!(Name::parse(&url), Ok(Name::Repository(_)));
-    let is_missing = exit::status(&error) == exit::NOT_FOUND;
-    let Some(object) = name.object().filter(|_| is_model && is_missing) else {
+    let has_advice = matches!(error.downcast_ref(), Some(ExitReason::NotRecursive));
+    if has_advice || exit::status(&error) != exit::NOT_FOUND {
+        return error;
+    }
+    let (Some(url), Some(object)) = (as_model(name), name.object()) else {
         return error;
     };
     let asking = async {

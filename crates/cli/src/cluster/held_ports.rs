@@ -26,7 +26,7 @@ use tokio::{
 };
 use tokio_util::task::AbortOnDropHandle;
 
-use super::plan::reachable;
+use super::own_address::reachable;
 
 /// How long a proxy may take to acknowledge that it has stopped accepting.
 const ACK_TIMEOUT: Duration = Duration::from_secs(5);

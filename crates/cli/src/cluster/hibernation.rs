@@ -21,7 +21,7 @@ use tokio::time;
 use tracing::info;
 
 use super::{
-    held_ports::Doorman, plan::reachable, proxy::ProxyProcess, replicas::Replica,
+    held_ports::Doorman, own_address::reachable, proxy::ProxyProcess, replicas::Replica,
     store_claim::StoreClaim,
 };
 use crate::http;

@@ -1,8 +1,8 @@
-//! Finds the address under which other machines reach this one, in the kernel's routing tables.
+//! Finds the addresses under which this machine and others reach a local listener.
 
 use std::{
     fs,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
 };
 
 /// Returns the address to give to the clients of a cache that listens on `bind`.
@@ -18,6 +18,14 @@ pub fn announced_ip(bind: IpAddr) -> IpAddr {
     let ipv6 = || own_ipv6(&table("if_inet6")).filter(|_| bind.is_ipv6());
     ipv4.or_else(|| ipv6().map(IpAddr::V6))
         .unwrap_or(Ipv4Addr::LOCALHOST.into())
+}
+
+/// Returns the address for connecting to a local listener, replacing a wildcard with loopback.
+pub(super) fn reachable(mut address: SocketAddr) -> SocketAddr {
+    if address.ip().is_unspecified() {
+        address.set_ip(IpAddr::V4(Ipv4Addr::LOCALHOST));
+    }
+    address
 }
 
 /// A line of `/proc/net/route`.

@@ -242,14 +242,6 @@ pub fn http_ports(GatewayOptions { s3, mirror }: &GatewayOptions) -> [Option<u16
     ]
 }
 
-/// Returns the address for connecting to a local listener, replacing a wildcard with loopback.
-pub(super) fn reachable(mut address: SocketAddr) -> SocketAddr {
-    if address.ip().is_unspecified() {
-        address.set_ip(IpAddr::V4(Ipv4Addr::LOCALHOST));
-    }
-    address
-}
-
 /// Returns a random 256-bit secret in hexadecimal.
 ///
 /// # Errors
@@ -271,6 +263,7 @@ pub(super) mod tests {
     use infinicache_daemon::parse_duration;
 
     use super::*;
+    use crate::cluster::own_address::reachable;
 
     pub(in crate::cluster) fn plan() -> Plan {
         plan_with("")

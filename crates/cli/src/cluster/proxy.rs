@@ -22,7 +22,9 @@ use tokio::{
 };
 use tracing::{error, warn};
 
-use super::{held_ports::HeldPorts, plan::reachable, replicas::Replica, store_claim::StoreClaim};
+use super::{
+    held_ports::HeldPorts, own_address::reachable, replicas::Replica, store_claim::StoreClaim,
+};
 use crate::{
     http,
     launcher::{self, Launcher},

@@ -12,6 +12,7 @@ use anyhow::{Context, Result};
 use infinicache_platform::witness::{BacklogMark, Electorate, FileWitness, Record, Witness};
 use infinicache_wire::RunId;
 
+use super::own_address::reachable;
 use crate::port::Port;
 
 /// The distance between the ports of consecutive proxies, if those ports are free.
@@ -69,10 +70,7 @@ impl Replicas {
             held: Vec::new(),
         };
         // A follower looks for the leader's Redis port at the IP address of its peer port.
-        let peer_ip = match redis.ip() {
-            ip if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
-            ip => ip,
-        };
+        let peer_ip = reachable(redis).ip();
         // Client ports come first, so that they get their usual numbers if two series overlap.
         let redis = ports.series(redis, count)?;
         let tls = tls.map(|first| ports.series(first, count)).transpose()?;

@@ -11,6 +11,7 @@ use crate::{
     human,
     inventory::{self, Port},
     key::{Key, escape},
+    name::as_model,
 };
 
 const EXAMPLES: &str = "  \
@@ -90,10 +91,7 @@ pub(super) fn run(servers: &Servers, names: &[Key], is_quiet: bool) -> Result<()
 
 /// Returns the advice for a `name` that is that of a cached model without its scheme.
 async fn model_hint(port: &Port, name: &Key) -> Option<String> {
-    let Ok(Name::Key(_)) = Name::parse(name) else {
-        return None;
-    };
-    let model = format!("hf://{}", escape(name.as_ref()));
+    let model = as_model(&Name::parse(name).ok()?)?;
     let inventory = port.cached(model.as_bytes()).await.ok()?;
     (inventory.total.objects > 0).then(|| format!("; for the model, write {model}"))
 }
