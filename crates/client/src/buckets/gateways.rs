@@ -353,7 +353,9 @@ impl Checkout<'_> {
         let options = &gateways.options;
         let is_for_s3 =
             !options.is_for_mirror && options.token.is_none() && !request.may_be_for_mirror();
-        let unconfirmed = connection.assumed_endpoint.filter(|_| is_for_s3);
+        let unconfirmed = connection
+            .assumed_endpoint
+            .filter(|_| is_for_s3 && options.follows_servers);
         let mut request = request.to_http(&connection.host, options, body, length)?;
         if unconfirmed.is_some() {
             request

@@ -28,6 +28,9 @@ pub struct BucketOptions {
     pub(super) is_for_mirror: bool,
     pub(super) requires_cache: bool,
     pub(super) on_other_server: fn(&str),
+    /// False if the client must not go where a server sends it.
+    pub(crate) follows_servers: bool,
+    pub(super) node_port: Option<u16>,
 }
 
 /// An S3 access key. `Debug` omits its secret.
@@ -68,6 +71,8 @@ impl Default for BucketOptions {
             is_for_mirror: false,
             requires_cache: false,
             on_other_server: |message| warn!(event = "not_a_cache", "{message}"),
+            follows_servers: true,
+            node_port: None,
         }
     }
 }
@@ -172,6 +177,19 @@ impl BucketOptions {
     /// Requests to another server then fail with [`ErrorKind::InvalidInput`].
     pub fn require_cache(mut self) -> Self {
         self.requires_cache = true;
+        self
+    }
+
+    /// Makes the client follow no redirect to another server, and look for no other port. Its addresses must then be
+    /// the URLs of the right ports. This suits a program that uses a cache on behalf of someone it does not trust.
+    pub fn only_given_addresses(mut self) -> Self {
+        self.follows_servers = false;
+        self
+    }
+
+    /// Makes the client read only from nodes that listen on `port`, whichever addresses the cache names.
+    pub fn node_port(mut self, port: u16) -> Self {
+        self.node_port = Some(port);
         self
     }
 

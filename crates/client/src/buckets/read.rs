@@ -445,7 +445,16 @@ impl Read<'_> {
     ) -> Result<(), Error> {
         let gateways = &self.bucket.gateways;
         let _permit = self.direct_permits.acquire().await;
-        for StoredExtent { range, located, .. } in extents {
+        for StoredExtent {
+            range, mut located, ..
+        } in extents
+        {
+            if let Some(port) = gateways.options.node_port {
+                let suffix = format!(":{port}");
+                located
+                    .routes
+                    .retain(|route| route.address.ends_with(&suffix));
+            }
             let is_next = !window.rest.is_empty()
                 && range.contains(&window.rest.start)
                 && range.end - range.start == located.size;

@@ -118,11 +118,7 @@ impl Source {
     /// Resolves, and refuses a source that cannot become a complete directory.
     async fn resolve_whole(&self) -> Result<Manifest, Error> {
         let manifest = self.resolve().await?;
-        manifest.check_names()?;
-        if let Some(name) = manifest.missing.first() {
-            let text = format!("{name:?} belongs to the save, but has been deleted or evicted");
-            return Err(Error::new(ErrorKind::NotFound, text));
-        }
+        manifest.check()?;
         Ok(manifest)
     }
 

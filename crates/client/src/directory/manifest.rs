@@ -65,8 +65,13 @@ pub struct Commit {
 }
 
 impl Manifest {
-    /// Fails unless a directory can have all the files.
-    pub(super) fn check_names(&self) -> Result<(), Error> {
+    /// Checks that the files make a complete directory.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ErrorKind::InvalidInput`] if a name would leave the directory or is not unique, and
+    /// [`ErrorKind::NotFound`] if a file is [missing](Self::missing).
+    pub fn check(&self) -> Result<(), Error> {
         for file in &self.files {
             file.check_name()?;
             let is_file = |name: &&str| {
@@ -86,13 +91,25 @@ impl Manifest {
                 return Err(Error::new(ErrorKind::InvalidInput, text));
             }
         }
+        if let Some([file, _]) = self
+            .files
+            .array_windows()
+            .find(|[one, next]| one.name == next.name)
+        {
+            let text = format!("the source lists {:?} twice: exclude it", file.name);
+            return Err(Error::new(ErrorKind::InvalidInput, text));
+        }
+        if let Some(name) = self.missing.first() {
+            let text = format!("{name:?} belongs to the save, but has been deleted or evicted");
+            return Err(Error::new(ErrorKind::NotFound, text));
+        }
         Ok(())
     }
 }
 
 impl FileEntry {
-    /// Returns a text that two files share only if they have the same bytes.
-    pub(super) fn version(&self) -> String {
+    /// Returns a text that two files of one source share only if they have the same bytes.
+    pub fn version(&self) -> String {
         match &self.digest {
             Some(Digest::Sha256(hash) | Digest::GitBlob(hash)) => hash.clone(),
             // With the hash, a file is checked again whenever another save claims it.

@@ -270,12 +270,18 @@ fn suggest_hub(prefix: &str, error: Error) -> Error {
 /// Ranks files by how well they prove access to a repository.
 fn witness_rank(file: &FileEntry) -> impl Ord + use<> {
     let name = file.name.to_ascii_lowercase();
-    let is_part_of_card = name.starts_with("license")
-        || [".md", ".png", ".jpg", ".jpeg", ".gif", ".svg", ".webp"]
-            .iter()
-            .any(|end| name.ends_with(end));
+    let may_be_in_card = [".md", ".png", ".jpg", ".jpeg", ".gif", ".svg", ".webp"]
+        .iter()
+        .any(|end| name.ends_with(end));
+    // The more likely a file is public, the less it proves, however large it is.
+    let secrecy = match &*name {
+        "readme.md" => 0,
+        _ if name.starts_with("license") => 1,
+        _ if may_be_in_card => 2,
+        _ => 3,
+    };
     // While its hub is down, a mirror knows only the files that it has served, and nearly every load reads this one.
-    (name == "config.json", !is_part_of_card, file.size)
+    (name == "config.json", secrecy, file.size)
 }
 
 async fn try_all<T>(

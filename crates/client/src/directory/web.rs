@@ -198,13 +198,16 @@ impl Web {
         for _ in 0..=MAX_REDIRECTS {
             // The rest of a download's URL is a credential.
             let site = site_of(&url);
-            let failed = |source| Error::with_source(ErrorKind::Unreachable, site, source);
+            let failed = |source| Error::with_source(ErrorKind::Unreachable, site.clone(), source);
             let response = self.exchange(method, url, range).await.map_err(failed)?;
             let location = response.header("location");
             let Some(location) = location.filter(|_| response.status.is_redirection()) else {
                 return Ok(response);
             };
             url = join(&response.url, location).ok_or_else(|| invalid("a redirect has no URL"))?;
+            if site_of(&url) != site && !self.cache.options().follows_servers {
+                return Err(invalid("it redirects to another server"));
+            }
         }
         Err(invalid("there are too many redirects"))
     }
