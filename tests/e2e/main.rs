@@ -28,6 +28,7 @@
 //! - Clients: `clients` and `direct` (the Rust client), `object_store`, `fronts`, `connections`, `remote_clients`,
 //!   `other_clients`, `rust_clients` and `s3_clients` (third-party clients and frameworks).
 //! - The mirrors: `mirrors`.
+//! - The CSI plug-in: `volumes`.
 //! - Attributes, listings and hidden databases: `attributes`.
 //! - Access and configuration: `tenants`, `files`, `last_good_files`, `certificate_expiry`,
 //!   `encrypted_links`.
@@ -138,3 +139,4 @@ mod subscribers;
 mod survival;
 mod tenants;
 mod traces;
+mod volumes;

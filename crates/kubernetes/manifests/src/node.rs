@@ -30,7 +30,7 @@ use crate::{
 pub const WAKE_PORT: u16 = 8080;
 
 /// The port for other nodes and smart clients. It is fixed so that a NetworkPolicy can name it.
-const DIRECT_PORT: u16 = 6382;
+pub const DIRECT_PORT: u16 = 6382;
 
 /// The pod's grace period and the request timeout, in seconds.
 const TIMEOUT: u32 = 600;

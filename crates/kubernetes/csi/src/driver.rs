@@ -1,0 +1,215 @@
+//! The state of each volume, from its first call to its removal.
+//!
+//! The kubelet may repeat a call, give up on it, or never make it. So the fetching runs in a task that outlives calls,
+//! while all changes to mounts and records happen within one, without an `await` that could cancel them halfway.
+
+use std::{
+    collections::HashMap,
+    fs, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use parking_lot::Mutex;
+use tokio::{sync::OwnedMutexGuard, task::block_in_place, time};
+use tokio_util::task::AbortOnDropHandle;
+use tracing::{info, warn};
+
+use crate::{
+    events::PodEvents,
+    failure::Failure,
+    metrics::PluginMetrics,
+    mounts,
+    preparation::{FillProgress, Prepared, Preparer, Previous},
+    request::VolumeRequest,
+    store::{FileStore, Hold, unless_missing},
+    volumes::{VolumeRecord, Volumes},
+};
+
+/// The volumes of one host.
+pub(crate) struct Driver {
+    /// The kubelet's directory of pods.
+    pub(crate) pods: PathBuf,
+    pub(crate) volumes: Volumes,
+    pub(crate) store: Arc<FileStore>,
+    pub(crate) preparer: Arc<Preparer>,
+    pub(crate) events: Arc<PodEvents>,
+    pub(crate) metrics: Arc<PluginMetrics>,
+    /// By target. A call locks the slot of its volume.
+    pub(crate) slots: Mutex<HashMap<PathBuf, Arc<tokio::sync::Mutex<VolumeSlot>>>>,
+}
+
+/// The state of one volume.
+#[derive(Default)]
+pub(crate) struct VolumeSlot {
+    preparation: Option<Preparation>,
+    /// The version that the pod has been given. It stays while the mount is gone, as after a reboot.
+    published: Option<(VolumeRecord, Arc<Hold>)>,
+}
+
+struct Preparation {
+    volume: Arc<VolumeRequest>,
+    progress: Arc<FillProgress>,
+    task: AbortOnDropHandle<Result<Prepared, Failure>>,
+}
+
+impl Driver {
+    /// Takes over the volumes of an earlier process. This must precede any call, which could evict their files.
+    pub(crate) fn recover(&self) -> io::Result<()> {
+        for record in self.volumes.recover()? {
+            let hold = Arc::new(self.store.adopt(record.files.clone()));
+            let target = record.target.clone();
+            let slot = VolumeSlot {
+                preparation: None,
+                published: Some((record, hold)),
+            };
+            self.slots.lock().insert(target, Arc::new(slot.into()));
+        }
+        Ok(())
+    }
+
+    fn lock(&self, target: &Path) -> Result<OwnedMutexGuard<VolumeSlot>, Failure> {
+        let slot = self
+            .slots
+            .lock()
+            .entry(target.to_owned())
+            .or_default()
+            .clone();
+        let busy = |_| Failure::Pending("another call for this volume is in progress".into());
+        slot.try_lock_owned().map_err(busy)
+    }
+
+    /// Mounts `volume`, if its files arrive within `timeout`. Otherwise they are still fetched for the next call.
+    pub(crate) async fn publish(
+        &self,
+        volume: VolumeRequest,
+        timeout: Duration,
+    ) -> Result<(), Failure> {
+        let started = Instant::now();
+        let volume = Arc::new(volume);
+        let mut slot = self.lock(&volume.target)?;
+        let record = slot.published.as_ref().map(|(record, _)| record);
+        if record.is_some_and(|record| record.selection != volume.selection) {
+            return Err(Failure::Conflict);
+        }
+        // A restarted kubelet repeats the calls for running pods, which must not depend on the cache.
+        if mounts::is_mounted(&volume.target).map_err(Failure::cannot("read the target"))? {
+            return Ok(());
+        }
+        let previous = record.map(|record| Previous {
+            cache: record.cache.clone(),
+            url: record.url.clone(),
+            has_tree: self.volumes.has_tree(&volume.target),
+        });
+        // The result for another Secret says nothing about this one.
+        slot.preparation
+            .take_if(|preparation| preparation.volume != volume);
+        let start = || self.start(volume.clone(), previous);
+        let preparation = slot.preparation.get_or_insert_with(start);
+        let Ok(joined) = time::timeout(timeout, &mut preparation.task).await else {
+            let state = preparation.progress.describe(&volume.selection.source);
+            return Err(Failure::Pending(format!("still {state}")));
+        };
+        slot.preparation = None;
+        let prepared = joined.map_err(|error| Failure::Host(error.to_string()))??;
+        block_in_place(|| self.mount(&volume, prepared, &mut slot))?;
+        self.metrics.mounts.inc();
+        info!(
+            event = "mounted",
+            namespace = volume.pod.namespace,
+            pod = volume.pod.name,
+            source = slot.published.as_ref().map(|(record, _)| &record.url),
+            seconds = started.elapsed().as_secs_f64(),
+            "mounted a volume"
+        );
+        Ok(())
+    }
+
+    fn start(&self, volume: Arc<VolumeRequest>, previous: Option<Previous>) -> Preparation {
+        let progress = Arc::new(FillProgress::default());
+        let preparer = self.preparer.clone();
+        let events = self.events.clone();
+        let task = tokio::spawn({
+            let volume = volume.clone();
+            let progress = progress.clone();
+            async move {
+                let describe = || progress.describe(&volume.selection.source);
+                tokio::select! {
+                    result = preparer.prepare(&volume, previous, &progress) => result,
+                    never = events.report(&volume, describe) => match never {},
+                }
+            }
+        });
+        Preparation {
+            volume,
+            progress,
+            task: AbortOnDropHandle::new(task),
+        }
+    }
+
+    fn mount(
+        &self,
+        volume: &VolumeRequest,
+        prepared: Prepared,
+        slot: &mut VolumeSlot,
+    ) -> Result<(), Failure> {
+        if let Prepared::New {
+            record,
+            manifest,
+            hold,
+        } = prepared
+        {
+            slot.published = None;
+            let names = Vec::from_iter(manifest.files.iter().map(|file| &*file.name));
+            let created = self.volumes.create(&record, &hold, &names);
+            created.map_err(Failure::cannot("create the volume"))?;
+            slot.published = Some((*record, hold));
+        }
+        let mounted = self.volumes.mount(&volume.target);
+        mounted.map_err(Failure::cannot("mount with overlayfs"))
+    }
+
+    /// Removes the volume at `target`, which need not exist, and stops fetching for it.
+    pub(crate) fn unpublish(&self, target: &Path) -> Result<(), Failure> {
+        let mut slot = self.lock(target)?;
+        let removed = block_in_place(|| self.remove(target, &mut slot));
+        removed.map_err(Failure::cannot("remove the volume"))
+    }
+
+    fn remove(&self, target: &Path, slot: &mut VolumeSlot) -> io::Result<()> {
+        slot.preparation = None;
+        mounts::unmount_all(target)?;
+        // The target goes last. While it exists, the kubelet repeats a call that a kill has interrupted.
+        self.volumes.remove(target)?;
+        slot.published = None;
+        unless_missing(fs::remove_dir(target))
+    }
+
+    /// Removes the volumes that the kubelet has deleted without a call, as it may after a reboot or an error. It blocks.
+    pub(crate) fn sweep(&self) {
+        let targets = Vec::from_iter(self.slots.lock().keys().cloned());
+        // Any other path is invisible here, and may still be mounted on the host.
+        let visible = targets
+            .iter()
+            .filter(|target| target.starts_with(&self.pods));
+        for target in visible {
+            let directory = target.parent().unwrap_or(target);
+            if directory.try_exists().is_ok_and(|exists| !exists)
+                && let Ok(mut slot) = self.lock(target)
+                && let Err(error) = self.remove(target, &mut slot)
+            {
+                warn!(event = "cleanup_failed", path = ?target, %error, "cannot remove a volume");
+            }
+        }
+        // Calls clone a slot under the map's lock, so one without a clone cannot be about to be used.
+        self.slots.lock().retain(|_, slot| {
+            let slot = Arc::get_mut(slot).map(tokio::sync::Mutex::get_mut);
+            slot.is_none_or(|slot| slot.preparation.is_some() || slot.published.is_some())
+        });
+        self.store.trim();
+        if let Err(error) = self.volumes.release_memory() {
+            warn!(event = "cleanup_failed", %error, "cannot unmount an unused tmpfs");
+        }
+    }
+}

@@ -1,0 +1,274 @@
+//! Authorizes a volume with its own Secret, and fetches the files that the host lacks.
+//!
+//! Volumes share files, but never credentials or errors: each fetches with its own client what no other is fetching,
+//! and takes over from one that fails.
+
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use infinicache_client::directory::{DirectoryOptions, Event, Manifest, Source};
+use infinicache_daemon::units::format_size;
+use infinicache_host::{backoff::Backoff, random};
+use parking_lot::Mutex;
+use tokio::{sync::Semaphore, task::block_in_place, time};
+use tracing::warn;
+
+use crate::{
+    caches::Caches,
+    failure::Failure,
+    ledger::{StoredFile, hash},
+    metrics::PluginMetrics,
+    request::VolumeRequest,
+    store::{Batch, FileStore, Hold},
+    volumes::VolumeRecord,
+};
+
+/// The batches that one cache supplies concurrently. Each has up to 384 MiB in transit. The second lets a small model
+/// pass a large one.
+const BATCHES_PER_CACHE: usize = 2;
+
+/// How often a volume starts again because its source has changed, before the kubelet's longer pauses take over.
+const RESTARTS: u32 = 5;
+const RESTART_DELAY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
+
+/// What the preparations of all volumes share.
+pub(crate) struct Preparer {
+    caches: Caches,
+    store: Arc<FileStore>,
+    metrics: Arc<PluginMetrics>,
+    /// The permits for batches, by the identity of each cache that is in use. A slow cache delays no other.
+    permits: Mutex<HashMap<String, Weak<Semaphore>>>,
+}
+
+/// The version that a pod had before its volume lost its mount.
+pub(crate) struct Previous {
+    pub(crate) cache: String,
+    pub(crate) url: String,
+    pub(crate) has_tree: bool,
+}
+
+/// A volume that may be mounted.
+pub(crate) enum Prepared {
+    /// The pod may still read the tree that it had.
+    Unchanged,
+    /// All files are present. They are in the order of `manifest`.
+    New {
+        record: Box<VolumeRecord>,
+        manifest: Manifest,
+        hold: Arc<Hold>,
+    },
+}
+
+/// How far a preparation has come.
+#[derive(Default)]
+pub(crate) struct FillProgress(Mutex<Weak<Hold>>);
+
+impl FillProgress {
+    /// Returns a sentence for the pod's events.
+    pub(crate) fn describe(&self, source: &str) -> String {
+        let hold = self.0.lock().upgrade();
+        match hold.map(|hold| hold.progress()) {
+            Some((done, total)) => format!(
+                "fetching {source:?}: {} of {}",
+                format_size(done),
+                format_size(total)
+            ),
+            None => format!("waiting for the cache to list {source:?}"),
+        }
+    }
+}
+
+/// The reader of one volume's source.
+struct Fetcher<'a> {
+    volume: &'a VolumeRequest,
+    source: Source,
+    cache: &'a str,
+    /// The bytes of the current batch that have arrived.
+    written: Arc<AtomicU64>,
+}
+
+impl Preparer {
+    pub(crate) fn new(caches: Caches, store: Arc<FileStore>, metrics: Arc<PluginMetrics>) -> Self {
+        Self {
+            caches,
+            store,
+            metrics,
+            permits: Mutex::default(),
+        }
+    }
+
+    /// Prepares `volume`. After an error or a cancellation, the batches that are complete stay in the store.
+    pub(crate) async fn prepare(
+        &self,
+        volume: &VolumeRequest,
+        previous: Option<Previous>,
+        progress: &FillProgress,
+    ) -> Result<Prepared, Failure> {
+        let cache = self.caches.permit(volume).await?;
+        // Another cache cannot authorize the files of the first.
+        let previous = previous.filter(|previous| previous.cache == cache.identity);
+        let name = match &previous {
+            Some(previous) if !previous.has_tree => &previous.url,
+            _ => &volume.selection.source,
+        };
+        let written = Arc::new(AtomicU64::new(0));
+        let source = Source::new(&cache.client, name, options_of(volume, written.clone()));
+        let fetcher = Fetcher {
+            volume,
+            source: source.map_err(|error| Failure::of_source(name, &error))?,
+            cache: &cache.identity,
+            written,
+        };
+        if previous.is_some_and(|previous| previous.has_tree) {
+            return fetcher.resolve().await.map(|_| Prepared::Unchanged);
+        }
+        let mut restarts = 0;
+        loop {
+            match self.fetch(&fetcher, progress).await {
+                Err(Failure::Changed(_)) if restarts < RESTARTS => {
+                    time::sleep(RESTART_DELAY.jittered(restarts, random::u32().unwrap_or(0))).await;
+                    restarts += 1;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    async fn fetch(
+        &self,
+        fetcher: &Fetcher<'_>,
+        progress: &FillProgress,
+    ) -> Result<Prepared, Failure> {
+        // This proves the pod's access, so it comes before any use of the store.
+        let manifest = fetcher.resolve().await?;
+        manifest.check().map_err(|error| fetcher.failed(&error))?;
+        let hold = Arc::new(block_in_place(|| {
+            self.store.hold(fetcher.stored_files(&manifest))
+        })?);
+        *progress.0.lock() = Arc::downgrade(&hold);
+
+        let permits = self.permits_of(fetcher.cache);
+        // Subscribing first means that no claim can end unnoticed between a look and the wait.
+        let mut claims = hold.watch_claims();
+        while !hold.is_complete() {
+            let permit = permits.acquire().await;
+            fetcher.written.store(0, Relaxed);
+            if let Some(batch) = hold.claim(&fetcher.written) {
+                let bytes = fetcher.fill(batch, &manifest).await?;
+                self.metrics.fetched.inc_by(bytes);
+            } else if !hold.is_complete() {
+                drop(permit);
+                // Each claim has the library's deadlines.
+                let _ = claims.changed().await;
+            }
+        }
+        if fetcher.source.found_nodes_unreachable() {
+            self.metrics.indirect_fills.inc();
+            warn!(
+                event = "nodes_unreachable",
+                source = ?manifest.url,
+                "cannot reach the nodes, so the bytes passed through a proxy; check the network policies"
+            );
+        }
+        let record = Box::new(VolumeRecord {
+            target: fetcher.volume.target.clone(),
+            selection: fetcher.volume.selection.clone(),
+            cache: fetcher.cache.to_owned(),
+            url: manifest.url.clone(),
+            files: hold.files().to_vec(),
+        });
+        Ok(Prepared::New {
+            record,
+            manifest,
+            hold,
+        })
+    }
+
+    fn permits_of(&self, cache: &str) -> Arc<Semaphore> {
+        let mut all = self.permits.lock();
+        all.retain(|_, permits| permits.strong_count() > 0);
+        all.get(cache).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let permits = Arc::new(Semaphore::new(BATCHES_PER_CACHE));
+            all.insert(cache.to_owned(), Arc::downgrade(&permits));
+            permits
+        })
+    }
+}
+
+impl Fetcher<'_> {
+    fn failed(&self, error: &infinicache_client::Error) -> Failure {
+        Failure::of_source(&self.volume.selection.source, error)
+    }
+
+    async fn resolve(&self) -> Result<Manifest, Failure> {
+        self.source
+            .resolve()
+            .await
+            .map_err(|error| self.failed(&error))
+    }
+
+    /// Names the files of `manifest` for the store.
+    ///
+    /// A digest alone would let a tenant get the file of another by listing that digest in its own cache or repository.
+    /// So files are shared only between versions and selections of one path in one cache.
+    fn stored_files(&self, manifest: &Manifest) -> Vec<StoredFile> {
+        let repository = self.volume.selection.repository();
+        let files = manifest.files.iter().map(|file| {
+            let path = match &repository {
+                Some(repository) => {
+                    let in_repository = format!("{}/{}", repository.path, file.name);
+                    let name = repository.full_name();
+                    format!("hf://{name}@/{}", in_repository.trim_start_matches('/'))
+                }
+                None => format!("s3://{}", file.path),
+            };
+            StoredFile {
+                id: hash(&[self.cache, &path, &file.version(), &file.size.to_string()]),
+                size: file.size,
+            }
+        });
+        files.collect()
+    }
+
+    /// Fetches and stores a batch of the files of `manifest`. Returns its bytes.
+    async fn fill(&self, batch: Batch<'_>, manifest: &Manifest) -> Result<u64, Failure> {
+        let files = Vec::from_iter(
+            batch
+                .indexes
+                .iter()
+                .map(|&index| manifest.files[index].clone()),
+        );
+        let names = Vec::from_iter(files.iter().map(|file| &*file.name));
+        let staged =
+            block_in_place(|| batch.stage(&names)).map_err(Failure::cannot("create a file"))?;
+        let filled = self.source.fill(&files, &staged.0).await;
+        filled.map_err(|error| self.failed(&error))?;
+        block_in_place(|| batch.commit(&names, &staged))
+            .map_err(Failure::cannot("store a file"))?;
+        Ok(files.iter().map(|file| file.size).sum())
+    }
+}
+
+fn options_of(volume: &VolumeRequest, written: Arc<AtomicU64>) -> DirectoryOptions {
+    let mut options = DirectoryOptions::default().on_event(move |event| {
+        if let Event::Progress { done, .. } = event {
+            written.store(done, Relaxed);
+        }
+    });
+    for pattern in &volume.selection.include {
+        options = options.include(pattern);
+    }
+    for pattern in &volume.selection.exclude {
+        options = options.exclude(pattern);
+    }
+    match &volume.login.hub_token {
+        Some(token) => options.hub_token(token),
+        None => options,
+    }
+}

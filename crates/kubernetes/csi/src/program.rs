@@ -1,0 +1,147 @@
+//! Starts the plug-in, and stops it. Mounts outlive it, and a fill that it abandons resumes at its last batch.
+
+use std::{
+    fs,
+    future::pending,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use anyhow::{Context, Result, ensure};
+use axum::{Router, extract::State, routing::get};
+use http::StatusCode;
+use infinicache_daemon::{pages, units::format_size};
+use infinicache_socket::Keepalive;
+use kube::{Client, Config};
+use rustix::fs::Mode;
+use tokio::{net::UnixListener, task::block_in_place, time};
+use tracing::info;
+
+use crate::{
+    caches::Caches,
+    driver::Driver,
+    events::PodEvents,
+    grpc::Services,
+    messages::DRIVER,
+    metrics::PluginMetrics,
+    options::{Medium, PluginOptions},
+    preparation::Preparer,
+    store::{FileStore, unless_missing},
+    volumes::Volumes,
+};
+
+/// How often the plug-in looks for volumes whose pods are gone.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Serves the kubelet until `stopped` completes. It requires a runtime with several threads.
+///
+/// # Errors
+///
+/// Fails if the options are invalid, or if the store or a socket cannot be opened.
+pub async fn run(options: PluginOptions, stopped: impl Future<Output = ()>) -> Result<()> {
+    // Pods of any user must be able to read the directories, and only this user may connect to the socket.
+    rustix::process::umask(Mode::from(0o022));
+    let services = Arc::new(Services {
+        driver: block_in_place(|| open_driver(&options))?,
+        host: options.node_name,
+        is_registered: false.into(),
+    });
+
+    let admin = infinicache_socket::listen(options.admin_listen, Keepalive::INTERNAL).await;
+    let admin = admin.with_context(|| format!("cannot listen on {}", options.admin_listen))?;
+    tokio::spawn(pages::serve(
+        Arc::new(admin),
+        routes(services.clone()),
+        pending(),
+    ));
+    tokio::spawn(sweep(services.clone()));
+
+    // The kubelet watches this directory, and registers whatever listens on a new socket there.
+    let socket = options
+        .kubelet_dir
+        .join(format!("plugins_registry/{DRIVER}.sock"));
+    let listener = unless_missing(fs::remove_file(&socket))
+        .and_then(|()| UnixListener::bind(&socket))
+        .with_context(|| format!("cannot listen on {socket:?}: check --kubelet-dir"))?;
+    let limit = format_size(services.driver.store.totals().limit);
+    info!(
+        event = "started",
+        limit,
+        medium = options.medium.name(),
+        "plug-in started"
+    );
+    tokio::select! {
+        result = services.serve(listener) => result.context("cannot accept the kubelet's connections")?,
+        () = stopped => {}
+    }
+    fs::remove_file(&socket).with_context(|| format!("cannot remove {socket:?}"))
+}
+
+fn open_driver(options: &PluginOptions) -> Result<Driver> {
+    let limit = options.size_limit.map(|size| size.0);
+    ensure!(
+        options.medium != Medium::Memory || limit.is_some(),
+        "--medium memory requires --size-limit"
+    );
+    for url in &options.allow_cache {
+        let scheme = url.trim().split_once("://").unwrap_or_default().0;
+        ensure!(
+            ["http", "https"].contains(&&*scheme.to_ascii_lowercase()),
+            "--allow-cache {url:?}: expected the http:// or https:// URL of an S3 or mirror port"
+        );
+    }
+    // Outside a cluster, only the listed caches can be used.
+    let api = match std::env::var_os("KUBERNETES_SERVICE_HOST") {
+        Some(_) => {
+            let config = Config::incluster().context("cannot find the Kubernetes API")?;
+            Some(Client::try_from(config).context("invalid Kubernetes configuration")?)
+        }
+        None => None,
+    };
+    let failed = || format!("cannot open --store-dir {:?}", options.store_dir);
+    let metrics = Arc::new(PluginMetrics::new());
+    let volumes = Volumes::open(&options.store_dir, options.medium).with_context(failed)?;
+    let store = FileStore::open(volumes.store_root(), limit, metrics.evicted.clone())
+        .with_context(failed)?;
+    let caches = Caches::new(&options.allow_cache, api.clone());
+    let host = options.node_name.clone();
+    let driver = Driver {
+        pods: options.kubelet_dir.join("pods"),
+        volumes,
+        preparer: Arc::new(Preparer::new(caches, store.clone(), metrics.clone())),
+        store,
+        events: Arc::new(PodEvents { api, host }),
+        metrics,
+        slots: Default::default(),
+    };
+    driver.recover().with_context(failed)?;
+    driver.sweep();
+    Ok(driver)
+}
+
+async fn sweep(services: Arc<Services>) {
+    loop {
+        time::sleep(SWEEP_INTERVAL).await;
+        block_in_place(|| services.driver.sweep());
+    }
+}
+
+fn routes(services: Arc<Services>) -> Router {
+    let readiness = async |State(services): State<Arc<Services>>| {
+        if services.is_registered.load(Relaxed) {
+            (StatusCode::OK, "ok\n")
+        } else {
+            let text = "the kubelet has not registered the plug-in: check volumes.kubeletDir\n";
+            (StatusCode::SERVICE_UNAVAILABLE, text)
+        }
+    };
+    let metrics = async |State(services): State<Arc<Services>>| {
+        let driver = &services.driver;
+        pages::metrics(driver.metrics.render(&driver.store.totals()))
+    };
+    Router::new()
+        .route("/healthz", get(async || "ok\n"))
+        .route("/readyz", get(readiness))
+        .route("/metrics", get(metrics))
+        .with_state(services)
+}

@@ -1,0 +1,321 @@
+//! The files on a host. Each is complete and durable once it has its name, and never changes.
+//!
+//! ```text
+//! files/ID       one version of a file
+//! scratch/N/     files that are being fetched or deleted
+//! ```
+//!
+//! The functions here block.
+
+use std::{
+    fs::{self, File, Permissions},
+    io,
+    os::unix::fs::{MetadataExt, PermissionsExt},
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    thread,
+};
+
+use infinicache_daemon::units::format_size;
+use parking_lot::{Mutex, MutexGuard};
+use prometheus_client::metrics::counter::Counter;
+use tokio::{sync::watch, task::block_in_place};
+use tracing::warn;
+
+use crate::{
+    failure::Failure,
+    ledger::{Ledger, Shortage, StoredFile, Totals},
+};
+
+const FILES: &str = "files";
+const SCRATCH: &str = "scratch";
+
+/// The number of files that are synced concurrently, so that they share the commits of the file system's journal.
+const CONCURRENT_SYNCS: usize = 16;
+
+/// The files of one medium.
+pub(crate) struct FileStore {
+    root: PathBuf,
+    /// Held while a file gets or loses its name, so that an eviction cannot remove a file that was fetched again.
+    ledger: Mutex<Ledger>,
+    /// Notified when a claim ends.
+    settled: watch::Sender<()>,
+    next_scratch: AtomicU64,
+    evicted_bytes: Counter,
+}
+
+/// The files of one volume, which have room and are not evicted while this exists.
+pub(crate) struct Hold {
+    store: Arc<FileStore>,
+    files: Vec<StoredFile>,
+}
+
+/// Files of a hold that its owner must fetch. If this is dropped, other volumes may claim those that are not stored.
+pub(crate) struct Batch<'a> {
+    hold: &'a Hold,
+    /// The indexes of the files in the hold.
+    pub(crate) indexes: Vec<usize>,
+}
+
+/// A directory that is deleted when this is dropped, or else at the next start.
+pub(crate) struct Scratch(pub(crate) PathBuf);
+
+impl FileStore {
+    /// Finds the files in `root`. Without a `limit`, they may take half of the space that others leave.
+    pub(crate) fn open(
+        root: PathBuf,
+        limit: Option<u64>,
+        evicted_bytes: Counter,
+    ) -> io::Result<Arc<Self>> {
+        remove_tree(&root.join(SCRATCH))?;
+        fs::create_dir_all(root.join(SCRATCH))?;
+        fs::create_dir_all(root.join(FILES))?;
+        let mut found = Vec::new();
+        for entry in fs::read_dir(root.join(FILES))? {
+            let entry = entry?;
+            let metadata = entry.metadata()?;
+            let file = StoredFile {
+                id: entry.file_name().to_string_lossy().into_owned(),
+                size: metadata.len(),
+            };
+            // The kernel sets this time when a volume's link is removed, so it orders the files by their last use.
+            found.push((metadata.ctime(), file));
+        }
+        found.sort_by_key(|(changed_at, _)| *changed_at);
+        let files = Vec::from_iter(found.into_iter().map(|(_, file)| file));
+        let stored: u64 = files.iter().map(|file| file.size).sum();
+        let limit = limit.unwrap_or((free_bytes(&root)? + stored) / 2);
+        Ok(Arc::new(Self {
+            root,
+            ledger: Mutex::new(Ledger::new(limit, files)),
+            settled: watch::Sender::new(()),
+            next_scratch: AtomicU64::new(0),
+            evicted_bytes,
+        }))
+    }
+
+    /// Deletes the files in `root`, which is no longer used. Volumes keep theirs, through their own links.
+    pub(crate) fn abandon(root: &Path) -> io::Result<()> {
+        remove_tree(&root.join(FILES))?;
+        remove_tree(&root.join(SCRATCH))
+    }
+
+    pub(crate) fn totals(&self) -> Totals {
+        self.ledger.lock().totals()
+    }
+
+    /// Holds `files`, and evicts others if they need the room.
+    pub(crate) fn hold(self: &Arc<Self>, files: Vec<StoredFile>) -> Result<Hold, Failure> {
+        let mut ledger = self.ledger.lock();
+        let free = free_bytes(&self.root).map_err(Failure::cannot("read the store"))?;
+        let evicted = ledger.hold(&files, free).map_err(no_room)?;
+        self.discard(&evicted, ledger);
+        let store = self.clone();
+        Ok(Hold { store, files })
+    }
+
+    /// Holds those of a recovered volume's `files` that are present.
+    pub(crate) fn adopt(self: &Arc<Self>, mut files: Vec<StoredFile>) -> Hold {
+        let mut ledger = self.ledger.lock();
+        files.retain(|file| ledger.is_present(file));
+        ledger.hold(&files, 0).expect("present files need no room");
+        let store = self.clone();
+        Hold { store, files }
+    }
+
+    /// Evicts the unused files that exceed a lowered limit.
+    pub(crate) fn trim(&self) {
+        let mut ledger = self.ledger.lock();
+        self.discard(&ledger.trim(), ledger);
+    }
+
+    /// Deletes evicted files. They only lose their names under the lock, because deleting a terabyte takes a while.
+    fn discard(&self, evicted: &[String], ledger: MutexGuard<'_, Ledger>) {
+        if evicted.is_empty() {
+            return;
+        }
+        let trash = self.scratch();
+        for id in evicted {
+            let path = self.path_of(id);
+            let size = fs::metadata(&path).map_or(0, |metadata| metadata.len());
+            // A full file system may have no block for the directory, or for another name in it.
+            let is_moved = trash
+                .as_ref()
+                .is_ok_and(|trash| fs::rename(&path, trash.0.join(id)).is_ok());
+            if !is_moved && let Err(error) = fs::remove_file(&path) {
+                warn!(event = "eviction_failed", ?path, %error, "cannot evict a file");
+                continue;
+            }
+            self.evicted_bytes.inc_by(size);
+        }
+        drop(ledger);
+        drop(trash);
+    }
+
+    fn path_of(&self, id: &str) -> PathBuf {
+        self.root.join(FILES).join(id)
+    }
+
+    fn scratch(&self) -> io::Result<Scratch> {
+        let number = self.next_scratch.fetch_add(1, Relaxed);
+        let path = self.root.join(SCRATCH).join(number.to_string());
+        fs::create_dir(&path)?;
+        Ok(Scratch(path))
+    }
+}
+
+impl Hold {
+    pub(crate) fn files(&self) -> &[StoredFile] {
+        &self.files
+    }
+
+    /// Returns the bytes that have arrived, and those of all files.
+    pub(crate) fn progress(&self) -> (u64, u64) {
+        let total = self.files.iter().map(|file| file.size).sum();
+        (self.store.ledger.lock().arrived(&self.files), total)
+    }
+
+    pub(crate) fn is_complete(&self) -> bool {
+        let ledger = self.store.ledger.lock();
+        self.files.iter().all(|file| ledger.is_present(file))
+    }
+
+    /// Returns a receiver that changes whenever a claim ends.
+    pub(crate) fn watch_claims(&self) -> watch::Receiver<()> {
+        self.store.settled.subscribe()
+    }
+
+    /// Claims some files, unless all are present or claimed. The caller counts their bytes in `written`.
+    pub(crate) fn claim(&self, written: &Arc<AtomicU64>) -> Option<Batch<'_>> {
+        let indexes = self.store.ledger.lock().claim(&self.files, written);
+        (!indexes.is_empty()).then(|| Batch {
+            hold: self,
+            indexes,
+        })
+    }
+
+    /// Gives the files of a complete hold their `names` in `directory`, which must be valid relative paths.
+    pub(crate) fn link(&self, names: &[&str], directory: &Path) -> io::Result<()> {
+        for (file, name) in self.files.iter().zip(names) {
+            fs::hard_link(self.store.path_of(&file.id), with_parents(directory, name)?)?;
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        self.store.ledger.lock().release(&self.files);
+    }
+}
+
+impl Batch<'_> {
+    /// Returns a directory with an empty file for each of `names`, which must be valid relative paths.
+    pub(crate) fn stage(&self, names: &[&str]) -> io::Result<Scratch> {
+        let scratch = self.hold.store.scratch()?;
+        for name in names {
+            File::create_new(with_parents(&scratch.0, name)?)?;
+        }
+        Ok(scratch)
+    }
+
+    /// Moves the filled files of [`Self::stage`] into the store.
+    pub(crate) fn commit(mut self, names: &[&str], staged: &Scratch) -> io::Result<()> {
+        let paths = Vec::from_iter(names.iter().map(|name| staged.0.join(name)));
+        for_each_concurrently(&paths, |path| {
+            let file = File::open(path)?;
+            file.set_permissions(Permissions::from_mode(0o444))?;
+            // Otherwise a power failure could leave the name without its bytes.
+            file.sync_all()
+        })?;
+        let store = &self.hold.store;
+        while let Some(&index) = self.indexes.last() {
+            let file = &self.hold.files[index];
+            let mut ledger = store.ledger.lock();
+            fs::rename(&paths[self.indexes.len() - 1], store.path_of(&file.id))?;
+            ledger.settle(file, true);
+            self.indexes.pop();
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Batch<'_> {
+    fn drop(&mut self) {
+        let store = &self.hold.store;
+        let mut ledger = store.ledger.lock();
+        for &index in &self.indexes {
+            ledger.settle(&self.hold.files[index], false);
+        }
+        store.settled.send_replace(());
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        if let Err(error) = block_in_place(|| remove_tree(&self.0)) {
+            warn!(event = "cleanup_failed", path = ?self.0, %error, "cannot delete a directory");
+        }
+    }
+}
+
+fn no_room(shortage: Shortage) -> Failure {
+    Failure::NoRoom(match shortage {
+        Shortage::Limit {
+            needed,
+            in_use,
+            limit,
+        } => format!(
+            "the volume needs {} more, but {} of the limit of {} are in use; raise the chart's volumes.sizeLimit",
+            format_size(needed),
+            format_size(in_use),
+            format_size(limit)
+        ),
+        Shortage::FileSystem { needed, available } => format!(
+            "the volume needs {} more, but the file system has {}; free some, or change the chart's volumes.storeDir",
+            format_size(needed),
+            format_size(available)
+        ),
+    })
+}
+
+fn free_bytes(path: &Path) -> io::Result<u64> {
+    let space = rustix::fs::statvfs(path)?;
+    Ok(space.f_bavail.saturating_mul(space.f_frsize))
+}
+
+/// Returns the path of `name` in `directory`, and creates its parents.
+fn with_parents(directory: &Path, name: &str) -> io::Result<PathBuf> {
+    let path = directory.join(name);
+    fs::create_dir_all(path.parent().unwrap_or(directory))?;
+    Ok(path)
+}
+
+/// Runs a slow system call for each of `paths`, on several threads.
+pub(crate) fn for_each_concurrently(
+    paths: &[PathBuf],
+    call: fn(&PathBuf) -> io::Result<()>,
+) -> io::Result<()> {
+    thread::scope(|scope| {
+        let shares = paths.chunks(paths.len().div_ceil(CONCURRENT_SYNCS).max(1));
+        let threads = shares.map(|share| scope.spawn(move || share.iter().try_for_each(call)));
+        let mut threads = Vec::from_iter(threads).into_iter();
+        threads.try_for_each(|thread| thread.join().expect("the call does not panic"))
+    })
+}
+
+/// Deletes a directory with its contents, if it exists.
+pub(crate) fn remove_tree(path: &Path) -> io::Result<()> {
+    unless_missing(fs::remove_dir_all(path))
+}
+
+/// Treats the removal of something that does not exist as a success.
+pub(crate) fn unless_missing(result: io::Result<()>) -> io::Result<()> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
+    }
+}
