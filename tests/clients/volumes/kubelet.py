@@ -6,7 +6,7 @@ import struct
 import subprocess
 import uuid
 from pathlib import Path
-from urllib.parse import unquote
+from urllib.parse import quote, unquote
 
 from mirrors.clients import fetch
 from mirrors.system import LOCAL, ROOT, WAIT_TIMEOUT, Sandbox, until
@@ -40,7 +40,7 @@ class Host:
         self.root = sandbox.directory()
         self.store = self.root / "store"
         self.log = self.root / "log"
-        self.socket = self.root / "plugins_registry/infinicache.io.sock"
+        self.socket = self.root / "plugins_registry/csi@infinicache.io.sock"
         self.admin = f"{LOCAL}:{sandbox.port()}"
         self.caches = caches
         self.socket.parent.mkdir()
@@ -95,6 +95,8 @@ class Host:
         words = ["curl", "--silent", "--http2-prior-knowledge", "--unix-socket", str(self.socket), "--data-binary", "@-"]
         words += ["--noproxy", "*", "--dump-header", "/dev/stderr", "-H", "content-type: application/grpc"]
         words += ["--max-time", str(seconds)] if gives_up else ["-H", f"grpc-timeout: {int(seconds * 1000)}m"]
+        if method.startswith("pluginregistration"):
+            words += ["-H", f"host: {quote(str(self.socket), safe='@')}"]
         frame = struct.pack(">BI", 0, len(message)) + message
         result = subprocess.run(
             [*words, f"http://localhost/{method}"], input=frame, capture_output=True, timeout=2 * WAIT_TIMEOUT

@@ -23,7 +23,7 @@ class Tenants(VolumeCase):
             (self.volume(""), "^InvalidArgument.*expected hf://"),
             (self.volume("hf://acme/model/../.."), "^InvalidArgument.*expected hf://"),
             (self.volume("file:///etc"), "^InvalidArgument.*expected hf://"),
-            (self.volume(sorce="a\nb"), '^InvalidArgument: unknown attribute "sorce"'),
+            (self.volume(model="a\nb"), '^InvalidArgument: unknown attribute "model"'),
             (self.volume(include="*" * 5000), "^InvalidArgument.*over 4096 bytes"),
             (self.volume(secret={"INFINICACHE_MIRROR_URL": " "}), "^InvalidArgument.*nodePublishSecretRef"),
         ]:

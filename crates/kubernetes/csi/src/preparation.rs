@@ -29,8 +29,8 @@ use crate::{
     volumes::VolumeRecord,
 };
 
-/// The batches that one cache supplies concurrently. Each has up to 384 MiB in transit. The second lets a small model
-/// pass a large one.
+/// The batches that one cache supplies concurrently. Each has up to 384 MiB in transit. Volumes take turns, so a small
+/// model waits only for some batches of a large one.
 const BATCHES_PER_CACHE: usize = 2;
 
 /// How often a volume starts again because its source has changed, before the kubelet's longer pauses take over.
@@ -153,21 +153,7 @@ impl Preparer {
         })?);
         *progress.0.lock() = Arc::downgrade(&hold);
 
-        let permits = self.permits_of(fetcher.cache);
-        // Subscribing first means that no claim can end unnoticed between a look and the wait.
-        let mut claims = hold.watch_claims();
-        while !hold.is_complete() {
-            let permit = permits.acquire().await;
-            fetcher.written.store(0, Relaxed);
-            if let Some(batch) = hold.claim(&fetcher.written) {
-                let bytes = fetcher.fill(batch, &manifest).await?;
-                self.metrics.fetched.inc_by(bytes);
-            } else if !hold.is_complete() {
-                drop(permit);
-                // Each claim has the library's deadlines.
-                let _ = claims.changed().await;
-            }
-        }
+        self.fill(fetcher, &hold, &manifest).await?;
         if fetcher.source.found_nodes_unreachable() {
             self.metrics.indirect_fills.inc();
             warn!(
@@ -188,6 +174,34 @@ impl Preparer {
             manifest,
             hold,
         })
+    }
+
+    /// Returns once all files of `hold` are present, whichever volumes have fetched them.
+    async fn fill(
+        &self,
+        fetcher: &Fetcher<'_>,
+        hold: &Hold,
+        manifest: &Manifest,
+    ) -> Result<(), Failure> {
+        let permits = self.permits_of(fetcher.cache);
+        loop {
+            let permit = tokio::select! {
+                biased;
+                () = hold.completed() => return Ok(()),
+                permit = permits.acquire() => permit,
+            };
+            // Subscribing first means that no claim can end unnoticed between the look and the wait.
+            let mut claims = hold.watch_claims();
+            fetcher.written.store(0, Relaxed);
+            if let Some(batch) = hold.claim(&fetcher.written) {
+                let bytes = fetcher.fill(batch, manifest).await?;
+                self.metrics.fetched.inc_by(bytes);
+            } else if !hold.is_complete() {
+                drop(permit);
+                // Each claim has the library's deadlines.
+                let _ = claims.changed().await;
+            }
+        }
     }
 
     fn permits_of(&self, cache: &str) -> Arc<Semaphore> {

@@ -56,10 +56,11 @@ pub async fn run(options: PluginOptions, stopped: impl Future<Output = ()>) -> R
     ));
     tokio::spawn(sweep(services.clone()));
 
-    // The kubelet watches this directory, and registers whatever listens on a new socket there.
+    // The kubelet watches this directory, and registers whatever listens on a new socket there. It then sends the
+    // percent-encoded path as the HTTP authority. That is only valid, and accepted by h2, as the part before an `@`.
     let socket = options
         .kubelet_dir
-        .join(format!("plugins_registry/{DRIVER}.sock"));
+        .join(format!("plugins_registry/csi@{DRIVER}.sock"));
     let listener = unless_missing(fs::remove_file(&socket))
         .and_then(|()| UnixListener::bind(&socket))
         .with_context(|| format!("cannot listen on {socket:?}: check --kubelet-dir"))?;

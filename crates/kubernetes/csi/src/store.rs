@@ -183,6 +183,11 @@ impl Hold {
         self.files.iter().all(|file| ledger.is_present(file))
     }
 
+    /// Waits until all files are present.
+    pub(crate) async fn completed(&self) {
+        let _ = self.watch_claims().wait_for(|()| self.is_complete()).await;
+    }
+
     /// Returns a receiver that changes whenever a claim ends.
     pub(crate) fn watch_claims(&self) -> watch::Receiver<()> {
         self.store.settled.subscribe()
@@ -250,6 +255,8 @@ impl Drop for Batch<'_> {
         for &index in &self.indexes {
             ledger.settle(&self.hold.files[index], false);
         }
+        // A waiter locks the ledger while it holds the channel's lock.
+        drop(ledger);
         store.settled.send_replace(());
     }
 }
