@@ -14,3 +14,12 @@ resources:
     cpu: 50m
     memory: 64Mi
 tolerations: []
+volumes:
+  allowedCaches: []
+  enabled: false
+  image: ""
+  kubeletDir: /var/lib/kubelet
+  medium: Disk
+  nodeSelector: {}
+  sizeLimit: ""
+  storeDir: ""

@@ -17,7 +17,7 @@ spec:
   podMetricsEndpoints:
     - port: admin
 ---
-# The operator and the doorman.
+# The operator, the doorman and the CSI plug-in.
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
@@ -30,7 +30,7 @@ spec:
     matchLabels:
       app.kubernetes.io/part-of: infinicache
     matchExpressions:
-      - {key: app.kubernetes.io/component, operator: In, values: [operator, doorman]}
+      - {key: app.kubernetes.io/component, operator: In, values: [operator, doorman, csi]}
   podMetricsEndpoints:
     - port: admin
       # Keep the `namespace` label of per-cache metrics, which is the cache's namespace.

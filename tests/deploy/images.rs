@@ -5,10 +5,11 @@ use std::{fs, process::Command};
 use crate::{outside, repository};
 
 /// The Dockerfiles, and the program of each.
-const IMAGES: [(&str, &str); 4] = [
+const IMAGES: [(&str, &str); 5] = [
     ("proxy", "infinicache-proxy"),
     ("node", "infinicache-node"),
     ("operator", "infinicache-operator"),
+    ("csi", "infinicache-csi"),
     ("cli", "infinicache"),
 ];
 

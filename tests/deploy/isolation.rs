@@ -6,10 +6,13 @@ use infinicache_operator::{
     caches::organisation::own_pods_only,
     desired::Desired,
     install::{self, Installation},
+    names::Names,
 };
 use serde_json::{Value, json};
 
 use crate::{
+    helm,
+    kustomize::one,
     operator::{cache, settings},
     policy::{Endpoint, Port, allows, pod},
 };
@@ -76,10 +79,11 @@ impl Cluster {
 }
 
 fn own(component: &str) -> Endpoint {
-    pod(
-        "acme",
-        json!({ "infinicache.io/cache": "media", "app.kubernetes.io/component": component }),
-    )
+    let names = Names {
+        cache: "media".into(),
+        namespace: "acme".into(),
+    };
+    pod("acme", json!(names.labels(component)))
 }
 
 fn doorman() -> Endpoint {
@@ -125,6 +129,28 @@ fn only_clients_reach_a_cache_awake_or_asleep() {
             assert!(cluster.open(&client("other"), &neighbor).is_empty());
         }
     }
+}
+
+#[test]
+fn volume_plugin_reaches_caches_and_no_other_pods() {
+    let chart = helm::render("volumes.enabled=true").unwrap();
+    let labels =
+        &one(&chart, "DaemonSet", "infinicache-csi")["spec"]["template"]["metadata"]["labels"];
+    let plugin = pod(install::NAMESPACE, labels.clone());
+    let mut cluster = Cluster::new("Knative", restricted());
+    cluster
+        .0
+        .push(one(&chart, "NetworkPolicy", "infinicache-csi").clone());
+    let http = [9000, 9001];
+    assert_eq!(
+        cluster.reach(&plugin),
+        json!([http, http, [6382], [20_001, 20_002]])
+    );
+    assert_eq!(
+        cluster.reach(&pod("other", labels.clone())),
+        json!([[], [], [], []])
+    );
+    assert!(cluster.open(&plugin, &pod("other", json!({}))).is_empty());
 }
 
 #[test]

@@ -10,7 +10,7 @@
 //! With the feature `kubernetes`, `examine` collects `Facts` from the Kubernetes API. Each object may exist, be
 //! missing, or be hidden from the caller. The checks are pure functions from facts to findings. `merge_findings`
 //! combines identical findings about several subjects. Caches that the operator manages are checked by `caches`, which
-//! relies on the status that the operator reports.
+//! relies on the status that the operator reports. `volumes` checks the CSI plug-in.
 
 #[cfg(feature = "kubernetes")]
 mod caches;
@@ -30,6 +30,8 @@ mod summary;
 #[cfg(all(test, feature = "kubernetes"))]
 mod tests;
 mod usage;
+#[cfg(feature = "kubernetes")]
+mod volumes;
 #[cfg(feature = "kubernetes")]
 mod wake;
 

@@ -23,6 +23,7 @@ use super::{
     examine::with_timeout,
     facts::{Condition, Fetched, condition, text_at},
     finding::{Finding, ORIGIN_ADVICE},
+    volumes::VolumeFacts,
 };
 use crate::human;
 
@@ -37,6 +38,8 @@ pub struct CacheFacts {
     pub(super) programs: Fetched<Vec<DynamicObject>>,
     /// All caches of the cluster.
     pub(super) caches: Fetched<Vec<DynamicObject>>,
+    /// The CSI plug-in, if it is installed.
+    pub(super) volumes: VolumeFacts,
 }
 
 impl CacheFacts {
@@ -49,7 +52,7 @@ impl CacheFacts {
     }
 }
 
-/// Fetches the operator's Deployments and all caches.
+/// Fetches the operator's Deployments, the CSI plug-in and all caches.
 pub async fn examine_caches(client: &Client) -> CacheFacts {
     let list = async |resource: ApiResource, labels: &str| {
         let api = Api::<DynamicObject>::all_with(client.clone(), &resource);
@@ -59,10 +62,11 @@ pub async fn examine_caches(client: &Client) -> CacheFacts {
     CacheFacts {
         programs: list(Kind::DEPLOYMENT.resource(), PROGRAMS).await,
         caches: list(ApiResource::erase::<Cache>(&()), "").await,
+        volumes: VolumeFacts::examine(client).await,
     }
 }
 
-/// Returns the findings for the operator, the doorman and each cache.
+/// Returns the findings for the operator, the doorman, the CSI plug-in and each cache.
 pub fn check_caches(facts: &CacheFacts) -> Vec<Finding> {
     let caches = match &facts.caches {
         Ok(caches) => caches,
@@ -81,6 +85,7 @@ pub fn check_caches(facts: &CacheFacts) -> Vec<Finding> {
     let sleepers = caches.iter().any(may_sleep);
     let impact = sleepers.then_some("caches with spec.idle.hibernateAfter cannot hibernate");
     findings.extend(program(&facts.programs, "doorman", impact));
+    findings.extend(facts.volumes.check());
     if caches.is_empty() {
         let advice = "create one: infinicache cache create NAMESPACE/NAME";
         findings.push(Finding::doubtful("caches", "none found", advice));

@@ -55,6 +55,9 @@ pub const PLAIN_PODS_LABEL: &str = "infinicache.io/plain-pods";
 /// The label with the role of a pod.
 pub const COMPONENT: &str = "app.kubernetes.io/component";
 
+/// The value of [`COMPONENT`] for the pods of the CSI plug-in, which the chart installs.
+pub const VOLUME_PLUGIN: &str = "csi";
+
 /// The names of one cache's objects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Names {

@@ -55,6 +55,46 @@ async fn problems_in(cluster: &Cluster) -> Vec<String> {
 }
 
 #[tokio::test]
+async fn volume_plugin_must_be_ready_on_its_hosts() {
+    let plugin = |desired: u32, ready: u32| {
+        json!({
+            "metadata": { "name": "infinicache-csi", "namespace": "infinicache-system" },
+            "status": { "desiredNumberScheduled": desired, "numberReady": ready },
+        })
+    };
+    for (has_driver, plugins, expected) in [
+        (true, vec![plugin(3, 3)], None),
+        (false, vec![], None),
+        (
+            true,
+            vec![plugin(3, 3), plugin(2, 1)],
+            Some("is ready on 4 of 5 hosts"),
+        ),
+        (true, vec![plugin(0, 0)], Some("runs on no host")),
+        (true, vec![], Some("runs on no host")),
+        (
+            false,
+            vec![plugin(3, 3)],
+            Some("the CSIDriver infinicache.io is missing"),
+        ),
+    ] {
+        let mut cluster = Cluster(BTreeMap::new());
+        cluster.has(
+            PROGRAMS,
+            list(["operator", "doorman"].map(|name| program(name, true))),
+        );
+        cluster.has(CACHES, list([cache(&[["Ready", "True", "Serving"]])]));
+        cluster.has("/apis/apps/v1/daemonsets", list(plugins));
+        if has_driver {
+            let driver = json!({ "metadata": { "name": "infinicache.io" } });
+            cluster.has("/apis/storage.k8s.io/v1/csidrivers/infinicache.io", driver);
+        }
+        let expected = expected.map(|found| format!("bad volume plug-in: {found}"));
+        assert_eq!(problems_in(&cluster).await, Vec::from_iter(expected));
+    }
+}
+
+#[tokio::test]
 async fn cache_findings_follow_its_conditions() {
     let programs = ["operator", "doorman"].map(|name| program(name, true));
     let serving = ["Ready", "True", "Serving"];

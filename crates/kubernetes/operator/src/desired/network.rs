@@ -6,7 +6,7 @@
 //! values, can only reach each other, their proxies and DNS.
 
 use infinicache_manifests::{
-    node::WAKE_PORT,
+    node::{DIRECT_PORT, WAKE_PORT},
     proxy::{ADMIN_PORT, NODE_PORT, PEER_PORT, REDIS_PORT},
 };
 use serde_json::{Value, json};
@@ -15,16 +15,13 @@ use super::{
     CachePart, Desired,
     access::TLS_PORT,
     doorman::{DOOR_LABEL, DOORMAN},
-    http::{MIRROR, NamedPort},
+    http::{MIRROR, NamedPort, S3},
 };
 use crate::{
     kinds::Kind,
-    names::COMPONENT,
+    names::{COMPONENT, VOLUME_PLUGIN},
     resource::{access::Policies, nodes::Runtime},
 };
-
-/// The port on which nodes transfer units to and from other nodes and smart clients.
-const DIRECT_PORT: u16 = 6382;
 
 impl Desired<'_> {
     pub(super) fn policies(&self) -> Vec<CachePart> {
@@ -101,7 +98,19 @@ fn client_rules(it: &Desired<'_>, served: &[NamedPort]) -> Vec<Value> {
     {
         rules.push(json!({ "from": clients, "ports": ports(&[*port]) }));
     }
+    let http = served
+        .iter()
+        .filter(|(name, _)| [S3.0, MIRROR.0].contains(name));
+    let numbers = Vec::from_iter(http.map(|(_, port)| *port));
+    if !numbers.is_empty() {
+        rules.push(json!({ "from": [volume_plugin(it)], "ports": ports(&numbers) }));
+    }
     rules
+}
+
+/// Returns the peer that selects the CSI plug-in. It mounts a volume only for a pod that is a client itself.
+fn volume_plugin(it: &Desired<'_>) -> Value {
+    pods(&it.settings.namespace, COMPONENT, VOLUME_PLUGIN)
 }
 
 /// Returns the policy of proxies or fronts: clients, monitoring and the `internal` rules.
@@ -154,6 +163,9 @@ fn node_policy(it: &Desired<'_>) -> Value {
     peers.push(own(it, "node"));
     // Clients outside the cluster come through the Service, and never reach a node.
     peers.extend(clients(it).into_iter().filter(|it| it["ipBlock"].is_null()));
+    if !it.http_ports().is_empty() {
+        peers.push(volume_plugin(it));
+    }
     let ranges = it.cache.spec.access.node_clients.iter().flatten();
     peers.extend(ranges.map(|range| json!(range)));
     rules.push(json!({ "from": peers, "ports": ports(&[DIRECT_PORT]) }));

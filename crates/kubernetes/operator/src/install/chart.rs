@@ -99,6 +99,17 @@ pub fn values() -> Value {
         "nodeSelector": {},
         "tolerations": [],
         "affinity": {},
+        // For the handwritten `templates/volumes.yaml`, which has the defaults of the empty ones.
+        "volumes": {
+            "enabled": false,
+            "image": "",
+            "kubeletDir": "/var/lib/kubelet",
+            "storeDir": "",
+            "medium": "Disk",
+            "sizeLimit": "",
+            "allowedCaches": [],
+            "nodeSelector": {},
+        },
     })
 }
 
