@@ -176,4 +176,20 @@ spec:
           hostPath: {path: {{ print $kubelet "/plugins_registry" | quote }}, type: Directory}
         - name: store
           hostPath: {path: {{ quote $store }}, type: DirectoryOrCreate}
+{{- else if lookup "apps/v1" "DaemonSet" .Release.Namespace "infinicache-csi" }}
+{{- /* An upgrade that omits the value would remove the plug-in, without which these pods cannot be deleted. */}}
+{{- $claims := list }}
+{{- range (lookup "v1" "PersistentVolume" "" "").items }}
+{{- if and .spec.claimRef (eq (dig "spec" "csi" "driver" "" .) "infinicache.io") }}
+{{- $claims = append $claims (print .spec.claimRef.namespace "/" .spec.claimRef.name) }}
+{{- end }}
+{{- end }}
+{{- range $pod := (lookup "v1" "Pod" "" "").items }}
+{{- range $pod.spec.volumes }}
+{{- $claim := print $pod.metadata.namespace "/" (dig "persistentVolumeClaim" "claimName" "" .) }}
+{{- if or (eq (dig "csi" "driver" "" .) "infinicache.io") (has $claim $claims) }}
+{{- fail (printf "the pod %s/%s has a volume of the CSI plug-in: keep volumes.enabled=true, as --reuse-values does, or delete the pod first" $pod.metadata.namespace $pod.metadata.name) }}
+{{- end }}
+{{- end }}
+{{- end }}
 {{- end }}

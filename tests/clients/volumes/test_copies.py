@@ -72,6 +72,7 @@ class Copies(VolumeCase):
         c.unpublish()
         self.host.restart("--size-limit=0")
         self.assertEqual(len(self.host.stored("files")), len(models["a"]))
+        self.assert_refused(c, "^ResourceExhausted: no room.* has 9.*the limit is 0.*fewer files")
         self.assert_same(self.volume("hf://acme/a").publish().read(), models["a"])
 
     def test_full_file_system(self):

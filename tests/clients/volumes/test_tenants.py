@@ -19,6 +19,8 @@ class Tenants(VolumeCase):
             (self.volume("hf://acme/model@absent"), "^NotFound.*acme/model@absent"),
             (self.volume(include="*.gguf"), "^NotFound.*patterns select none"),
             (self.volume("acme/model"), "^NotFound.*write hf://acme/model"),
+            (self.volume("s3://absent/model"), "^NotFound(?!.*hf://).*NoSuchBucket"),
+            (self.volume("hf://acme/model/config.json"), "^NotFound.*names a directory, and include"),
             (self.volume("s3://data/absent"), "^NotFound.*no such directory"),
             (self.volume(""), "^InvalidArgument.*expected hf://"),
             (self.volume("hf://acme/model/../.."), "^InvalidArgument.*expected hf://"),
@@ -29,7 +31,7 @@ class Tenants(VolumeCase):
         ]:
             with self.subTest(pattern):
                 self.assert_refused(volume, pattern)
-        self.assertEqual(self.host.metric('failures_total{reason="missing"}'), 4)
+        self.assertEqual(self.host.metric('failures_total{reason="missing"}'), 6)
         self.assert_only_unused_files_remain()
 
     def test_existing_copy_of_a_gated_model_needs_a_token(self):

@@ -187,7 +187,8 @@ impl Source {
                 self.report(Event::Unlisted(&error));
                 files
             }
-            files => files.map_err(|error| suggest_hub(prefix, error))?,
+            Err(error) if !self.has_scheme() => return Err(suggest_hub(prefix, error)),
+            files => files?,
         };
         Ok(Listing {
             files: files_of(prefix, files),
@@ -200,15 +201,7 @@ impl Source {
         let mut options = ListOptions::default().prefix(start);
         let mut files = Vec::new();
         loop {
-            let page = bucket
-                .list(&options)
-                .await
-                .map_err(|error| match error.kind() {
-                    ErrorKind::NotFound => error.context(format_args!(
-                        "a hub's repository needs hf:// before its name"
-                    )),
-                    _ => error,
-                })?;
+            let page = bucket.list(&options).await?;
             let named = |info: ObjectInfo| Some((info.key.strip_prefix(start)?.to_owned(), info));
             files.extend(page.objects.into_iter().filter_map(named));
             check_count(files.len())?;

@@ -34,6 +34,8 @@ struct Shared {
     /// The client of the gateway, or of the mirror.
     client: BucketClient,
     place: Place,
+    /// Whether the name says what kind of source it is.
+    has_scheme: bool,
     options: DirectoryOptions,
     is_on_fallback: AtomicBool,
     has_seen_change: AtomicBool,
@@ -65,7 +67,9 @@ impl Source {
         name: &str,
         options: DirectoryOptions,
     ) -> Result<Self, Error> {
-        let (client, place) = match Name::parse(name)? {
+        let parsed = Name::parse(name)?;
+        let has_scheme = !matches!(parsed, Name::Key(_));
+        let (client, place) = match parsed {
             Name::Repository(repository) => {
                 let token = options.hub_token.as_deref();
                 let hub = |url, role| {
@@ -93,6 +97,7 @@ impl Source {
         Ok(Self(Arc::new(Shared {
             client,
             place,
+            has_scheme,
             options,
             is_on_fallback: AtomicBool::new(false),
             has_seen_change: AtomicBool::new(false),
@@ -158,6 +163,10 @@ impl Source {
 
     pub(super) fn place(&self) -> &Place {
         &self.0.place
+    }
+
+    pub(super) fn has_scheme(&self) -> bool {
+        self.0.has_scheme
     }
 
     pub(super) fn client(&self) -> &BucketClient {

@@ -95,10 +95,12 @@ impl Caches {
     /// Returns the UID of the `Cache` that `volume` names, and the URL of its port for the source.
     async fn find_managed(&self, volume: &VolumeRequest) -> Result<(String, String), Failure> {
         let address = &volume.login.address;
-        let (Some(api), Some((name, namespace))) = (&self.api, service_of(address)) else {
+        let (Some(api), Some((name, namespace))) =
+            (&self.api, service_of(address, &volume.pod.namespace))
+        else {
             // The address may have a password.
-            let text = "the address in the volume's Secret is not that of a cache: use the Secret NAME-library-env, \
-                        or add the URL to the chart's volumes.allowedCaches";
+            let text = "the address in the volume's Secret is not that of a cache: expected \
+                        http://NAME.NAMESPACE.svc:PORT, or a URL in the chart's volumes.allowedCaches";
             return Err(Failure::Denied(text.into()));
         };
         // One text for both cases tells a tenant nothing about the caches of others.
@@ -146,21 +148,17 @@ fn normalize(url: &str) -> String {
     url.trim().trim_end_matches('/').to_ascii_lowercase()
 }
 
-/// Returns the name and the namespace of the Service in `url`.
-pub(crate) fn service_of(url: &str) -> Option<(String, String)> {
+/// Returns the name and the namespace of the Service that `url` names for a pod in `own_namespace`.
+pub(crate) fn service_of(url: &str, own_namespace: &str) -> Option<(String, String)> {
     let url: Uri = normalize(url).parse().ok()?;
-    let is_label = |text: &str| {
-        !text.is_empty()
-            && text
-                .bytes()
-                .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+    let (name, namespace) = match Vec::from_iter(url.host()?.split('.'))[..] {
+        [name] => (name, own_namespace),
+        [name, namespace] | [name, namespace, "svc", ..] => (name, namespace),
+        _ => return None,
     };
-    match Vec::from_iter(url.host()?.split('.'))[..] {
-        [name, namespace, "svc", ..] if is_label(name) && is_label(namespace) => {
-            Some((name.to_owned(), namespace.to_owned()))
-        }
-        _ => None,
-    }
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
+    let is_label = |text: &str| !text.is_empty() && text.bytes().all(is_allowed);
+    (is_label(name) && is_label(namespace)).then(|| (name.to_owned(), namespace.to_owned()))
 }
 
 /// Returns the peers that a cache's `access` admits to its S3 port, or to its mirror.
@@ -249,18 +247,17 @@ mod tests {
 
     #[test]
     fn only_services_name_caches() {
-        for url in [
-            "http://media.acme.svc:9001",
-            "HTTPS://Media.acme.svc.cluster.local/",
+        for (url, namespace) in [
+            ("http://media.acme.svc:9001", Some("acme")),
+            ("HTTPS://Media.acme.svc.cluster.local/", Some("acme")),
+            ("http://media.acme", Some("acme")),
+            ("http://media:9001", Some("own")),
+            ("http://192.0.2.1", None),
+            ("http://[::1]:9001", None),
+            ("http://media.acme.svc@www.example.com", None),
         ] {
-            assert_eq!(service_of(url), Some(("media".into(), "acme".into())));
-        }
-        for url in [
-            "http://192.0.2.1",
-            "http://media.acme",
-            "http://media.acme.svc@example.com",
-        ] {
-            assert_eq!(service_of(url), None, "{url}");
+            let expected = namespace.map(|namespace| ("media".into(), namespace.into()));
+            assert_eq!(service_of(url, "own"), expected, "{url}");
         }
     }
 

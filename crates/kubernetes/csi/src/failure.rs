@@ -86,7 +86,9 @@ impl Failure {
         match error.kind() {
             ErrorKind::InvalidInput => Self::Invalid(text),
             ErrorKind::Unauthorized => Self::Denied(format!("{text}; check the volume's Secret")),
-            ErrorKind::NotFound | ErrorKind::Lost => Self::Missing(text),
+            ErrorKind::NotFound | ErrorKind::Lost => Self::Missing(format!(
+                "{text}; source names a directory, and include selects its files"
+            )),
             ErrorKind::PreconditionFailed => Self::Changed(text),
             ErrorKind::Io => {
                 let cause = error.source().and_then(|it| it.downcast_ref());

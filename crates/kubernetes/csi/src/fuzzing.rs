@@ -46,7 +46,7 @@ pub fn check(text: &str) {
                     .all(|part| part != Component::ParentDir)
             );
             // These become segments of a path in the Kubernetes API.
-            if let Some((name, namespace)) = service_of(&volume.login.address) {
+            if let Some((name, namespace)) = service_of(&volume.login.address, "own") {
                 let is_safe = |it: char| it.is_ascii_alphanumeric() || it == '-';
                 assert!(name.chars().chain(namespace.chars()).all(is_safe));
                 assert!(!name.is_empty() && !namespace.is_empty());

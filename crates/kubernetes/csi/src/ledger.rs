@@ -72,6 +72,11 @@ enum FileState {
 /// The reason why files do not fit, even without all unused ones. The numbers are bytes.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Shortage {
+    /// They would not even fit alone.
+    TooLarge {
+        size: u64,
+        limit: u64,
+    },
     Limit {
         needed: u64,
         in_use: u64,
@@ -165,7 +170,11 @@ impl Ledger {
         // Claimed files are left out, because `free` already lacks an unknown part of them.
         let unwritten = self.sum(|entry| matches!(entry.state, FileState::Wanted));
         let available = free.saturating_add(unused);
-        let shortage = if in_use > limit {
+        let costs = files.iter().map(|file| cost_of(file.size));
+        let size = costs.fold(0, u64::saturating_add);
+        let shortage = if size > limit {
+            Shortage::TooLarge { size, limit }
+        } else if in_use > limit {
             let in_use = in_use - needed;
             Shortage::Limit {
                 needed,

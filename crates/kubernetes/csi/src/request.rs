@@ -159,7 +159,8 @@ impl Login {
         };
         let address = keys.into_iter().find_map(entry).ok_or_else(|| {
             let mut text = format!(
-                "the volume has no Secret with {}: set nodePublishSecretRef to NAME-library-env, of a Cache with {needed}",
+                "the volume has no Secret with {}: set nodePublishSecretRef to NAME-library-env of a Cache with \
+                 {needed}, or copy that entry to your own",
                 keys[0]
             );
             if !is_for_hub {

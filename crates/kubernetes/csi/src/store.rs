@@ -271,6 +271,11 @@ impl Drop for Scratch {
 
 fn no_room(shortage: Shortage) -> Failure {
     Failure::NoRoom(match shortage {
+        Shortage::TooLarge { size, limit } => format!(
+            "the volume has {}, but the limit is {}; select fewer files, or raise the chart's volumes.sizeLimit",
+            format_size(size),
+            format_size(limit)
+        ),
         Shortage::Limit {
             needed,
             in_use,

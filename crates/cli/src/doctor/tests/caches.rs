@@ -11,6 +11,8 @@ use super::{
 };
 
 const PROGRAMS: &str = "/apis/apps/v1/deployments";
+const PLUGINS: &str = "/apis/apps/v1/daemonsets";
+const DRIVER: &str = "/apis/storage.k8s.io/v1/csidrivers/infinicache.io";
 pub(super) const CACHES: &str = "/apis/infinicache.io/v1alpha1/caches";
 
 fn program(name: &str, is_available: bool) -> Value {
@@ -38,8 +40,15 @@ pub(super) fn cache(conditions: &[[&str; 3]]) -> Value {
     })
 }
 
-async fn complaints(programs: &[Value], caches: &[Value]) -> Vec<String> {
+fn without_volumes() -> Cluster {
     let mut cluster = Cluster(BTreeMap::new());
+    cluster.has(PLUGINS, list([]));
+    cluster.refuses(DRIVER, StatusCode::NOT_FOUND.as_u16());
+    cluster
+}
+
+async fn complaints(programs: &[Value], caches: &[Value]) -> Vec<String> {
+    let mut cluster = without_volumes();
     cluster.has(PROGRAMS, list(programs.iter().cloned()));
     cluster.has(CACHES, list(caches.iter().cloned()));
     problems_in(&cluster).await
@@ -78,16 +87,16 @@ async fn volume_plugin_must_be_ready_on_its_hosts() {
             Some("the CSIDriver infinicache.io is missing"),
         ),
     ] {
-        let mut cluster = Cluster(BTreeMap::new());
+        let mut cluster = without_volumes();
         cluster.has(
             PROGRAMS,
             list(["operator", "doorman"].map(|name| program(name, true))),
         );
         cluster.has(CACHES, list([cache(&[["Ready", "True", "Serving"]])]));
-        cluster.has("/apis/apps/v1/daemonsets", list(plugins));
+        cluster.has(PLUGINS, list(plugins));
         if has_driver {
             let driver = json!({ "metadata": { "name": "infinicache.io" } });
-            cluster.has("/apis/storage.k8s.io/v1/csidrivers/infinicache.io", driver);
+            cluster.has(DRIVER, driver);
         }
         let expected = expected.map(|found| format!("bad volume plug-in: {found}"));
         assert_eq!(problems_in(&cluster).await, Vec::from_iter(expected));
@@ -165,7 +174,7 @@ async fn missing_operator_or_doorman_is_bad() {
         "{found:?}"
     );
 
-    let mut cluster = Cluster(BTreeMap::new());
+    let mut cluster = without_volumes();
     cluster.has(PROGRAMS, list([]));
     cluster.refuses(CACHES, StatusCode::NOT_FOUND.as_u16());
     assert_eq!(

@@ -106,7 +106,8 @@ pub(crate) async fn buckets_and_mirrors_get_ports_and_a_stable_key(world: World)
     assert_eq!(allowed(0), json!([6379, 9000, 9001]));
     assert_eq!(policy["spec"]["ingress"][1]["from"], hosts);
     assert_eq!(allowed(1), json!([9001]));
-    assert_eq!(allowed(5), json!([6379, 9000, 9001, 6380]));
+    assert_eq!(allowed(2), json!([9000, 9001]));
+    assert_eq!(allowed(6), json!([6379, 9000, 9001, 6380]));
 
     let (status, host) = (world.status("media"), world.namespace());
     for (field, variable, port) in [
