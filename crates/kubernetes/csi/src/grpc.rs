@@ -102,7 +102,13 @@ impl Services {
             "/csi.v1.Node/NodeUnpublishVolume" => {
                 unary(request, |call| async move { services.unpublish(&call) }).await
             }
-            _ => Status::unimplemented("").into_http(),
+            // Responding before the request has ended would reset the stream, and some clients then lose the status.
+            _ => {
+                unary(request, |()| async {
+                    Err::<(), _>(Status::unimplemented(""))
+                })
+                .await
+            }
         }
     }
 
