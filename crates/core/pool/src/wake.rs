@@ -107,7 +107,7 @@ pub(crate) enum Woken {
     /// The node has identified itself.
     Answered(WakeAnswer),
     /// The response is held open, and the node will identify itself in its body.
-    Held(HeldWake),
+    Held(Box<HeldWake>),
 }
 
 /// The HTTP client for wake requests.
@@ -161,12 +161,12 @@ impl WakeClient {
         }
         if wake.lifetimes.held {
             let open = Duration::from_millis(wake.lifetimes.maximum_ms.into()) + MARGIN;
-            return Ok(Woken::Held(HeldWake {
+            return Ok(Woken::Held(Box::new(HeldWake {
                 lines,
                 wake,
                 secret: self.secret.clone(),
                 until: clock::now() + open,
-            }));
+            })));
         }
         let answer = WakeAnswer::parse(&lines.line().await?, &wake, &self.secret)?;
         Ok(Woken::Answered(answer))

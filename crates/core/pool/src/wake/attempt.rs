@@ -219,7 +219,7 @@ impl WakeAttempt {
         metrics.record_wake_duration(clock::now() - started);
         let checked = match woken {
             Ok(Woken::Answered(answer)) => self.check(&answer),
-            Ok(Woken::Held(held)) => return self.read_held(held).await,
+            Ok(Woken::Held(held)) => return self.read_held(*held).await,
             Err(error) => Err(error),
         };
         match checked {

@@ -192,7 +192,7 @@ async fn refusal_text_is_quoted_and_truncated() {
 async fn held(body: impl Into<Vec<u8>>, then: Then) -> HeldWake {
     let url = server("200 OK", body, then).await;
     match post(&url, true, LONG).await {
-        Ok(Woken::Held(held)) => held,
+        Ok(Woken::Held(held)) => *held,
         other => panic!("{other:?}"),
     }
 }

@@ -76,7 +76,7 @@ fn base_url(text: &str) -> Option<String> {
 #[derive(Debug)]
 pub(super) enum Client {
     /// The connections to a mirror port, and its URL.
-    Remote(HttpPool, String),
+    Remote(Box<HttpPool>, String),
     Local(Arc<Mirror>),
 }
 
@@ -85,7 +85,7 @@ impl Client {
         let expected =
             "expected a URL such as http://127.0.0.1:9001, without credentials or a query";
         let url = base_url(url).ok_or(WarmError::Invalid(expected))?;
-        Ok(Self::Remote(HttpPool::trusting(authorities), url))
+        Ok(Self::Remote(Box::new(HttpPool::trusting(authorities)), url))
     }
 
     async fn exchange(
