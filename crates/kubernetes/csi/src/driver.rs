@@ -1,7 +1,7 @@
 //! The state of each volume, from its first call to its removal.
 //!
 //! The kubelet may repeat a call, give up on it, or never make it. So the fetching runs in a task that outlives calls,
-//! while all changes to mounts and records happen within one, without an `await` that could cancel them halfway.
+//! while a call changes mounts and records on a thread that keeps the volume's lock, and cannot be cancelled halfway.
 
 use std::{
     collections::HashMap,
@@ -12,11 +12,12 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use tokio::{sync::OwnedMutexGuard, task::block_in_place, time};
+use tokio::{sync::OwnedMutexGuard, time};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
 use crate::{
+    blocking::blocking,
     events::PodEvents,
     failure::Failure,
     metrics::PluginMetrics,
@@ -82,7 +83,7 @@ impl Driver {
 
     /// Mounts `volume`, if its files arrive within `timeout`. Otherwise they are still fetched for the next call.
     pub(crate) async fn publish(
-        &self,
+        self: &Arc<Self>,
         volume: VolumeRequest,
         timeout: Duration,
     ) -> Result<(), Failure> {
@@ -113,17 +114,8 @@ impl Driver {
         };
         slot.preparation = None;
         let prepared = joined.map_err(|error| Failure::Host(error.to_string()))??;
-        block_in_place(|| self.mount(&volume, prepared, &mut slot))?;
-        self.metrics.mounts.inc();
-        info!(
-            event = "mounted",
-            namespace = volume.pod.namespace,
-            pod = volume.pod.name,
-            source = slot.published.as_ref().map(|(record, _)| &record.url),
-            seconds = started.elapsed().as_secs_f64(),
-            "mounted a volume"
-        );
-        Ok(())
+        let driver = self.clone();
+        blocking(move || driver.mount(&volume, prepared, &mut slot, started)).await
     }
 
     fn start(&self, volume: Arc<VolumeRequest>, previous: Option<Previous>) -> Preparation {
@@ -153,6 +145,7 @@ impl Driver {
         volume: &VolumeRequest,
         prepared: Prepared,
         slot: &mut VolumeSlot,
+        started: Instant,
     ) -> Result<(), Failure> {
         if let Prepared::New {
             record,
@@ -167,13 +160,24 @@ impl Driver {
             slot.published = Some((*record, hold));
         }
         let mounted = self.volumes.mount(&volume.target);
-        mounted.map_err(Failure::cannot("mount with overlayfs"))
+        mounted.map_err(Failure::cannot("mount with overlayfs"))?;
+        self.metrics.mounts.inc();
+        info!(
+            event = "mounted",
+            namespace = volume.pod.namespace,
+            pod = volume.pod.name,
+            source = slot.published.as_ref().map(|(record, _)| &record.url),
+            seconds = started.elapsed().as_secs_f64(),
+            "mounted a volume"
+        );
+        Ok(())
     }
 
     /// Removes the volume at `target`, which need not exist, and stops fetching for it.
-    pub(crate) fn unpublish(&self, target: &Path) -> Result<(), Failure> {
-        let mut slot = self.lock(target)?;
-        let removed = block_in_place(|| self.remove(target, &mut slot));
+    pub(crate) async fn unpublish(self: &Arc<Self>, target: PathBuf) -> Result<(), Failure> {
+        let mut slot = self.lock(&target)?;
+        let driver = self.clone();
+        let removed = blocking(move || driver.remove(&target, &mut slot)).await;
         removed.map_err(Failure::cannot("remove the volume"))
     }
 

@@ -33,7 +33,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The handler of all calls.
 pub(crate) struct Services {
-    pub(crate) driver: Driver,
+    pub(crate) driver: Arc<Driver>,
     pub(crate) host: String,
     /// Whether the kubelet has accepted the plug-in.
     pub(crate) is_registered: AtomicBool,
@@ -100,7 +100,7 @@ impl Services {
                 unary(request, |call| services.publish(call, wait)).await
             }
             "/csi.v1.Node/NodeUnpublishVolume" => {
-                unary(request, |call| async move { services.unpublish(&call) }).await
+                unary(request, |call| services.unpublish(call)).await
             }
             // Responding before the request has ended would reset the stream, and some clients then lose the status.
             _ => {
@@ -133,10 +133,12 @@ impl Services {
         result.map_err(|failure| self.refuse(&call.target_path, failure))
     }
 
-    fn unpublish(&self, call: &UnpublishRequest) -> Result<(), Status> {
-        parse_target(&call.volume_id, &call.target_path, &self.driver.pods)
-            .and_then(|target| self.driver.unpublish(&target))
-            .map_err(|failure| self.refuse(&call.target_path, failure))
+    async fn unpublish(&self, call: UnpublishRequest) -> Result<(), Status> {
+        let result = match parse_target(&call.volume_id, &call.target_path, &self.driver.pods) {
+            Ok(target) => self.driver.unpublish(target).await,
+            Err(failure) => Err(failure),
+        };
+        result.map_err(|failure| self.refuse(&call.target_path, failure))
     }
 
     fn refuse(&self, target: &str, failure: Failure) -> Status {

@@ -11,11 +11,12 @@
 //! - `driver`: the state of each volume, from its first call to its removal;
 //! - `caches`: which caches a pod may use; `preparation`: authorizes a volume and fetches its files;
 //! - `store`: the files on the host; `ledger`: decides which to fetch and to evict;
-//! - `volumes`: the trees and their records; `mounts`: the system calls;
+//! - `volumes`: the trees and their records; `mounts`: the system calls; `blocking`: their threads;
 //! - `events` and `metrics`: what pods and Prometheus are told.
 #![cfg(target_os = "linux")]
 #![forbid(unsafe_code)]
 
+mod blocking;
 mod caches;
 mod driver;
 mod events;

@@ -16,10 +16,11 @@ use infinicache_client::directory::{DirectoryOptions, Event, Manifest, Source};
 use infinicache_daemon::units::format_size;
 use infinicache_host::{backoff::Backoff, random};
 use parking_lot::Mutex;
-use tokio::{sync::Semaphore, task::block_in_place, time};
+use tokio::{sync::Semaphore, time};
 use tracing::warn;
 
 use crate::{
+    blocking::blocking,
     caches::Caches,
     failure::Failure,
     ledger::{StoredFile, hash},
@@ -148,9 +149,9 @@ impl Preparer {
         // This proves the pod's access, so it comes before any use of the store.
         let manifest = fetcher.resolve().await?;
         manifest.check().map_err(|error| fetcher.failed(&error))?;
-        let hold = Arc::new(block_in_place(|| {
-            self.store.hold(fetcher.stored_files(&manifest))
-        })?);
+        let files = fetcher.stored_files(&manifest);
+        let store = self.store.clone();
+        let hold = Arc::new(blocking(move || store.hold(files)).await?);
         *progress.0.lock() = Arc::downgrade(&hold);
 
         self.fill(fetcher, &hold, &manifest).await?;
@@ -180,7 +181,7 @@ impl Preparer {
     async fn fill(
         &self,
         fetcher: &Fetcher<'_>,
-        hold: &Hold,
+        hold: &Arc<Hold>,
         manifest: &Manifest,
     ) -> Result<(), Failure> {
         let permits = self.permits_of(fetcher.cache);
@@ -251,20 +252,20 @@ impl Fetcher<'_> {
     }
 
     /// Fetches and stores a batch of the files of `manifest`. Returns its bytes.
-    async fn fill(&self, batch: Batch<'_>, manifest: &Manifest) -> Result<u64, Failure> {
+    async fn fill(&self, batch: Batch, manifest: &Manifest) -> Result<u64, Failure> {
         let files = Vec::from_iter(
             batch
                 .indexes
                 .iter()
                 .map(|&index| manifest.files[index].clone()),
         );
-        let names = Vec::from_iter(files.iter().map(|file| &*file.name));
-        let staged =
-            block_in_place(|| batch.stage(&names)).map_err(Failure::cannot("create a file"))?;
-        let filled = self.source.fill(&files, &staged.0).await;
+        let names = Vec::from_iter(files.iter().map(|file| file.name.clone()));
+        let staged = blocking(move || batch.stage(names)).await;
+        let staged = staged.map_err(Failure::cannot("create a file"))?;
+        let filled = self.source.fill(&files, staged.directory()).await;
         filled.map_err(|error| self.failed(&error))?;
-        block_in_place(|| batch.commit(&names, &staged))
-            .map_err(Failure::cannot("store a file"))?;
+        let committed = blocking(move || staged.commit()).await;
+        committed.map_err(Failure::cannot("store a file"))?;
         Ok(files.iter().map(|file| file.size).sum())
     }
 }

@@ -14,10 +14,11 @@ use infinicache_daemon::{pages, units::format_size};
 use infinicache_socket::Keepalive;
 use kube::{Client, Config};
 use rustix::fs::Mode;
-use tokio::{net::UnixListener, task::block_in_place, time};
+use tokio::{net::UnixListener, time};
 use tracing::info;
 
 use crate::{
+    blocking::blocking,
     caches::Caches,
     driver::Driver,
     events::PodEvents,
@@ -33,7 +34,7 @@ use crate::{
 /// How often the plug-in looks for volumes whose pods are gone.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Serves the kubelet until `stopped` completes. It requires a runtime with several threads.
+/// Serves the kubelet until `stopped` completes.
 ///
 /// # Errors
 ///
@@ -42,7 +43,7 @@ pub async fn run(options: PluginOptions, stopped: impl Future<Output = ()>) -> R
     // Pods of any user must be able to read the directories, and only this user may connect to the socket.
     rustix::process::umask(Mode::from(0o022));
     let services = Arc::new(Services {
-        driver: block_in_place(|| open_driver(&options))?,
+        driver: Arc::new(open_driver(&options)?),
         host: options.node_name,
         is_registered: false.into(),
     });
@@ -54,7 +55,7 @@ pub async fn run(options: PluginOptions, stopped: impl Future<Output = ()>) -> R
         routes(services.clone()),
         pending(),
     ));
-    tokio::spawn(sweep(services.clone()));
+    tokio::spawn(sweep(services.driver.clone()));
 
     // The kubelet watches this directory, and registers whatever listens on a new socket there. It then sends the
     // percent-encoded path as the HTTP authority. That is only valid, and accepted by h2, as the part before an `@`.
@@ -120,10 +121,11 @@ fn open_driver(options: &PluginOptions) -> Result<Driver> {
     Ok(driver)
 }
 
-async fn sweep(services: Arc<Services>) {
+async fn sweep(driver: Arc<Driver>) {
     loop {
         time::sleep(SWEEP_INTERVAL).await;
-        block_in_place(|| services.driver.sweep());
+        let driver = driver.clone();
+        blocking(move || driver.sweep()).await;
     }
 }
 

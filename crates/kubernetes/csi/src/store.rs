@@ -22,7 +22,7 @@ use std::{
 use infinicache_daemon::units::format_size;
 use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::counter::Counter;
-use tokio::{sync::watch, task::block_in_place};
+use tokio::{sync::watch, task::spawn_blocking};
 use tracing::warn;
 
 use crate::{
@@ -54,14 +54,22 @@ pub(crate) struct Hold {
 }
 
 /// Files of a hold that its owner must fetch. If this is dropped, other volumes may claim those that are not stored.
-pub(crate) struct Batch<'a> {
-    hold: &'a Hold,
+pub(crate) struct Batch {
+    hold: Arc<Hold>,
     /// The indexes of the files in the hold.
     pub(crate) indexes: Vec<usize>,
 }
 
-/// A directory that is deleted when this is dropped, or else at the next start.
-pub(crate) struct Scratch(pub(crate) PathBuf);
+/// A batch whose files exist in a directory of their own, and may be filled.
+pub(crate) struct StagedBatch {
+    batch: Batch,
+    scratch: Scratch,
+    /// In the order of the batch's indexes.
+    paths: Vec<PathBuf>,
+}
+
+/// A directory that is deleted soon after this is dropped, or else at the next start.
+struct Scratch(PathBuf);
 
 impl FileStore {
     /// Finds the files in `root`. Without a `limit`, they may take half of the space that others leave.
@@ -152,7 +160,10 @@ impl FileStore {
             self.evicted_bytes.inc_by(size);
         }
         drop(ledger);
-        drop(trash);
+        // The caller is about to use the room.
+        if let Ok(trash) = &trash {
+            delete_scratch(&trash.0);
+        }
     }
 
     fn path_of(&self, id: &str) -> PathBuf {
@@ -194,10 +205,10 @@ impl Hold {
     }
 
     /// Claims some files, unless all are present or claimed. The caller counts their bytes in `written`.
-    pub(crate) fn claim(&self, written: &Arc<AtomicU64>) -> Option<Batch<'_>> {
+    pub(crate) fn claim(self: &Arc<Self>, written: &Arc<AtomicU64>) -> Option<Batch> {
         let indexes = self.store.ledger.lock().claim(&self.files, written);
         (!indexes.is_empty()).then(|| Batch {
-            hold: self,
+            hold: self.clone(),
             indexes,
         })
     }
@@ -217,38 +228,51 @@ impl Drop for Hold {
     }
 }
 
-impl Batch<'_> {
-    /// Returns a directory with an empty file for each of `names`, which must be valid relative paths.
-    pub(crate) fn stage(&self, names: &[&str]) -> io::Result<Scratch> {
+impl Batch {
+    /// Creates an empty file for each of `names`, which must be valid relative paths.
+    pub(crate) fn stage(self, names: Vec<String>) -> io::Result<StagedBatch> {
         let scratch = self.hold.store.scratch()?;
+        let mut paths = Vec::new();
         for name in names {
-            File::create_new(with_parents(&scratch.0, name)?)?;
+            let path = with_parents(&scratch.0, &name)?;
+            File::create_new(&path)?;
+            paths.push(path);
         }
-        Ok(scratch)
+        Ok(StagedBatch {
+            batch: self,
+            scratch,
+            paths,
+        })
+    }
+}
+
+impl StagedBatch {
+    pub(crate) fn directory(&self) -> &Path {
+        &self.scratch.0
     }
 
-    /// Moves the filled files of [`Self::stage`] into the store.
-    pub(crate) fn commit(mut self, names: &[&str], staged: &Scratch) -> io::Result<()> {
-        let paths = Vec::from_iter(names.iter().map(|name| staged.0.join(name)));
-        for_each_concurrently(&paths, |path| {
+    /// Moves the filled files into the store.
+    pub(crate) fn commit(mut self) -> io::Result<()> {
+        for_each_concurrently(&self.paths, |path| {
             let file = File::open(path)?;
             file.set_permissions(Permissions::from_mode(0o444))?;
             // Otherwise a power failure could leave the name without its bytes.
             file.sync_all()
         })?;
-        let store = &self.hold.store;
-        while let Some(&index) = self.indexes.last() {
-            let file = &self.hold.files[index];
-            let mut ledger = store.ledger.lock();
-            fs::rename(&paths[self.indexes.len() - 1], store.path_of(&file.id))?;
+        let Batch { hold, indexes } = &mut self.batch;
+        while let Some((&index, path)) = indexes.last().zip(self.paths.pop()) {
+            let file = &hold.files[index];
+            let mut ledger = hold.store.ledger.lock();
+            fs::rename(path, hold.store.path_of(&file.id))?;
             ledger.settle(file, true);
-            self.indexes.pop();
+            // Only the files that remain are released when the batch is dropped.
+            indexes.pop();
         }
         Ok(())
     }
 }
 
-impl Drop for Batch<'_> {
+impl Drop for Batch {
     fn drop(&mut self) {
         let store = &self.hold.store;
         let mut ledger = store.ledger.lock();
@@ -263,9 +287,14 @@ impl Drop for Batch<'_> {
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        if let Err(error) = block_in_place(|| remove_tree(&self.0)) {
-            warn!(event = "cleanup_failed", path = ?self.0, %error, "cannot delete a directory");
-        }
+        let path = self.0.clone();
+        spawn_blocking(move || delete_scratch(&path));
+    }
+}
+
+fn delete_scratch(path: &Path) {
+    if let Err(error) = remove_tree(path) {
+        warn!(event = "cleanup_failed", ?path, %error, "cannot delete a directory");
     }
 }
 

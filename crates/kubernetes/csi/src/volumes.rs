@@ -139,7 +139,7 @@ impl Volumes {
                 Ok(record) => records.push(record),
                 // A pod may be using its tree, which therefore stays until the kubelet unpublishes it.
                 Err(error) => {
-                    warn!(event = "invalid_record", ?path, %error, "cannot read a volume's record")
+                    warn!(event = "invalid_record", ?path, %error, "cannot read a volume's record");
                 }
             }
         }
