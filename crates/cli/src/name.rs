@@ -205,8 +205,7 @@ pub fn as_model(name: &Name) -> Option<String> {
         return None;
     };
     let url = format!("hf://{}", escape(key));
-    let is_model = key.contains(&b'/') && matches!(Name::parse(&url), Ok(Name::Repository(_)));
-    is_model.then_some(url)
+    matches!(Name::parse(&url), Ok(Name::Repository(_))).then_some(url)
 }
 
 /// Adds advice to the `error` for a missing plain key, if that looks like a model and the cache has a mirror. It may
@@ -219,6 +218,10 @@ pub fn suggest_model(servers: &Servers, name: &Name, error: anyhow::Error) -> an
     let (Some(url), Some(object)) = (as_model(name), name.object()) else {
         return error;
     };
+    // Without a slash, most missing keys would look like a model.
+    if object.key.is_empty() {
+        return error;
+    }
     let asking = async {
         servers.mirror_url().await?;
         anyhow::Ok(!has_bucket(servers, &object.bucket).await?)

@@ -209,6 +209,10 @@ class Commands(WithBuckets):
         self.check("get s3:/scratch/key", (3, "plain key.*s3://"))
         self.check("warm hf://acme/tiny")
         self.check("evict acme/tiny", "write hf://acme/tiny")
+        self.hub.add("ownerless", {"model.safetensors": b"other" * 50_000})
+        self.check("warm hf://ownerless")
+        self.check("evict ownerless", "write hf://ownerless")
+        self.check("get ownerless", (3, "no such key$"))
         self.check("warm acme/tiny", (5, "hf://"))
         for command in "get", "stat":
             self.check(f"{command} acme/tiny", (3, "write hf://acme/tiny"))
