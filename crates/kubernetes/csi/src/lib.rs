@@ -12,7 +12,7 @@
 //! - `caches`: which caches a pod may use; `preparation`: authorizes a volume and fetches its files;
 //! - `store`: the files on the host; `ledger`: decides which to fetch and to evict;
 //! - `volumes`: the trees and their records; `mounts`: the system calls; `blocking`: their threads;
-//! - `events` and `metrics`: what pods and Prometheus are told.
+//! - `events` and `metrics`: Kubernetes events for pods, and Prometheus metrics.
 #![cfg(target_os = "linux")]
 #![forbid(unsafe_code)]
 

@@ -38,7 +38,7 @@ const BATCHES_PER_CACHE: usize = 2;
 const RESTARTS: u32 = 5;
 const RESTART_DELAY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 
-/// What the preparations of all volumes share.
+/// The state that all volumes share while they are prepared.
 pub(crate) struct Preparer {
     caches: Caches,
     store: Arc<FileStore>,

@@ -14,7 +14,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
     thread,
 };
@@ -51,6 +51,8 @@ pub(crate) struct FileStore {
 pub(crate) struct Hold {
     store: Arc<FileStore>,
     files: Vec<StoredFile>,
+    /// The files before this index are present. Without it, each batch of a million files would look at all of them.
+    first_missing: AtomicUsize,
 }
 
 /// Files of a hold that its owner must fetch. If this is dropped, other volumes may claim those that are not stored.
@@ -121,8 +123,7 @@ impl FileStore {
         let free = free_bytes(&self.root).map_err(Failure::cannot("read the store"))?;
         let evicted = ledger.hold(&files, free).map_err(no_room)?;
         self.discard(&evicted, ledger);
-        let store = self.clone();
-        Ok(Hold { store, files })
+        Ok(Hold::new(self.clone(), files))
     }
 
     /// Holds those of a recovered volume's `files` that are present.
@@ -130,8 +131,7 @@ impl FileStore {
         let mut ledger = self.ledger.lock();
         files.retain(|file| ledger.is_present(file));
         ledger.hold(&files, 0).expect("present files need no room");
-        let store = self.clone();
-        Hold { store, files }
+        Hold::new(self.clone(), files)
     }
 
     /// Evicts the unused files that exceed a lowered limit.
@@ -179,6 +179,25 @@ impl FileStore {
 }
 
 impl Hold {
+    fn new(store: Arc<FileStore>, files: Vec<StoredFile>) -> Self {
+        Self {
+            store,
+            files,
+            first_missing: AtomicUsize::new(0),
+        }
+    }
+
+    /// Returns the index of the first file that is not present. It only grows, because held files are not evicted.
+    fn first_missing(&self, ledger: &Ledger) -> usize {
+        let start = self.first_missing.load(Relaxed);
+        let present = self.files[start..]
+            .iter()
+            .take_while(|file| ledger.is_present(file));
+        let first_missing = start + present.count();
+        self.first_missing.store(first_missing, Relaxed);
+        first_missing
+    }
+
     pub(crate) fn files(&self) -> &[StoredFile] {
         &self.files
     }
@@ -190,8 +209,7 @@ impl Hold {
     }
 
     pub(crate) fn is_complete(&self) -> bool {
-        let ledger = self.store.ledger.lock();
-        self.files.iter().all(|file| ledger.is_present(file))
+        self.first_missing(&self.store.ledger.lock()) == self.files.len()
     }
 
     /// Waits until all files are present.
@@ -206,7 +224,10 @@ impl Hold {
 
     /// Claims some files, unless all are present or claimed. The caller counts their bytes in `written`.
     pub(crate) fn claim(self: &Arc<Self>, written: &Arc<AtomicU64>) -> Option<Batch> {
-        let indexes = self.store.ledger.lock().claim(&self.files, written);
+        let mut ledger = self.store.ledger.lock();
+        let start = self.first_missing(&ledger);
+        let claimed = ledger.claim(&self.files[start..], written);
+        let indexes = Vec::from_iter(claimed.into_iter().map(|index| start + index));
         (!indexes.is_empty()).then(|| Batch {
             hold: self.clone(),
             indexes,
