@@ -136,7 +136,7 @@ fn documented_modules_and_types_exist() {
     let modules: BTreeSet<String> = modules(&crates).into_keys().collect();
     let types: BTreeSet<String> = types(&crates).into_keys().collect();
     let is_name = |it: &String| {
-        let is_name_char = |it: char| it.is_alphanumeric() || ['_', ':'].contains(&it);
+        let is_name_char = |it: char| it.is_alphanumeric() || ['_', '-', ':'].contains(&it);
         it.contains("::") && it.chars().all(is_name_char)
     };
     let mut absent = Vec::new();
@@ -207,10 +207,14 @@ fn moved_log_targets_exist() {
     known.extend(roots(&crates));
     let source = fs::read_to_string(crates.join("base/daemon/src/moved_targets.rs")).unwrap();
     let rows = source.lines().filter(|it| it.starts_with("    (\""));
-    let targets: Vec<_> = rows.filter_map(|it| it.split('"').nth(3)).collect();
-    assert!(!targets.is_empty());
-    for target in targets {
+    let moves = rows.filter_map(|it| it.split('"').nth(1).zip(it.split('"').nth(3)));
+    let moves: Vec<_> = moves.collect();
+    assert!(!moves.is_empty());
+    // A crate's directory has hyphens where its targets have underscores.
+    let known: BTreeSet<_> = known.keys().map(|it| it.replace('-', "_")).collect();
+    for (_, target) in &moves {
+        let has_moved_again = moves.iter().any(|(old, _)| old == target);
         let module = target.trim_start_matches("infinicache_");
-        assert!(known.contains_key(module), "{target}");
+        assert!(has_moved_again || known.contains(module), "{target}");
     }
 }

@@ -43,7 +43,7 @@ fn add(parent: &str, file: &Path, directory: &Path, modules: &mut BTreeMap<Strin
             add(&module, &path, &directory.join(&name), modules);
             modules.insert(module, path);
         }
-        is_for_tests = ["#[cfg(test)]", "#[cfg(any(test, fuzzing))]"].contains(&line);
+        is_for_tests = line == "#[cfg(test)]" || line.starts_with("#[cfg(any(test, ");
     }
 }
 

@@ -81,16 +81,22 @@ fn simulated_crates_are_deterministic() {
         "engine",
         "front",
         "http",
+        "maintenance",
         "membership",
         "node",
+        "objects",
         "origin",
         "pages",
+        "parking",
         "pool",
         "proxy",
+        "read-through",
         "redis",
         "remote",
         "s3",
         "tiers",
+        "transfers",
+        "write-back",
     ] {
         scan(roots[name].parent().unwrap(), &mut found);
     }

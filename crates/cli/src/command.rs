@@ -41,7 +41,7 @@ use crate::help;
 /// The default log filter. Warnings from nodes and the Kubernetes client are hidden, because the
 /// proxy and the commands report the same problems with more context. The progress of the final
 /// backup and flush is shown.
-const DEFAULT_LOG: &str = "warn,infinicache_node=error,kube_client=off,infinicache_cache::tiers::final_backup=info,infinicache_cache::write_back=info";
+const DEFAULT_LOG: &str = "warn,infinicache_node=error,kube_client=off,infinicache_parking::final_backup=info,infinicache_write_back=info";
 
 /// An erasure-coded in-memory cache for large objects, with nodes that scale to zero when empty
 #[derive(Parser)]

@@ -1,8 +1,10 @@
 //! Keeps log filters working that name modules by their former paths.
 
-/// Each former log target, and the target that its events have now.
+/// Former log targets, each with the target that its events got.
+type Moves = &'static [(&'static str, &'static str)];
+
 #[rustfmt::skip]
-const MOVED: &[(&str, &str)] = &[
+const MOVED: Moves = &[
     ("infinicache_discovery", "infinicache_platform"),
     ("infinicache_proxy", "infinicache_cache"),
     ("infinicache_proxy", "infinicache_redis"),
@@ -39,6 +41,32 @@ const MOVED: &[(&str, &str)] = &[
     ("infinicache_replica::replica", "infinicache_proxy::replica::state"),
 ];
 
+/// Applies after [`MOVED`], some of whose targets have moved again.
+#[rustfmt::skip]
+const MOVED_LATER: Moves = &[
+    ("infinicache_cache", "infinicache_maintenance"),
+    ("infinicache_cache", "infinicache_objects"),
+    ("infinicache_cache", "infinicache_parking"),
+    ("infinicache_cache", "infinicache_read_through"),
+    ("infinicache_cache", "infinicache_transfers"),
+    ("infinicache_cache", "infinicache_write_back"),
+    ("infinicache_cache::cache", "infinicache_objects::objects"),
+    ("infinicache_cache::cache::migration", "infinicache_transfers::migration"),
+    ("infinicache_cache::capacity", "infinicache_objects::capacity"),
+    ("infinicache_cache::maintenance", "infinicache_maintenance"),
+    ("infinicache_cache::maintenance::background", "infinicache_objects::objects::housekeeping"),
+    ("infinicache_cache::maintenance::extents", "infinicache_objects::objects::extent_collection"),
+    ("infinicache_cache::maintenance::protect", "infinicache_write_back::protect"),
+    ("infinicache_cache::origin_source", "infinicache_read_through::origin_source"),
+    ("infinicache_cache::repair_queue", "infinicache_maintenance::repair_queue"),
+    ("infinicache_cache::tiers", "infinicache_parking"),
+    ("infinicache_cache::tiers", "infinicache_read_through"),
+    ("infinicache_cache::tiers::jobs", "infinicache_cache::tasks::jobs"),
+    ("infinicache_cache::tiers::parking", "infinicache_cache::tasks::sweep"),
+    ("infinicache_cache::transfers", "infinicache_transfers"),
+    ("infinicache_cache::write_back", "infinicache_write_back"),
+];
+
 /// One directive of a filter: `target[span{field=value}]=level`.
 #[derive(Clone, Copy)]
 struct Directive<'a> {
@@ -70,10 +98,14 @@ impl<'a> Directive<'a> {
 ///
 /// The most specific directive still wins, and one that uses a current name is never overridden.
 pub(crate) fn expand(filter: &str) -> String {
+    follow(MOVED_LATER, &follow(MOVED, filter))
+}
+
+fn follow(moves: Moves, filter: &str) -> String {
     let directives: Vec<_> = filter.split(',').map(Directive::parse).collect();
-    let is_former = |it: &Directive| MOVED.iter().any(|(old, _)| it.covers(old));
+    let is_former = |it: &Directive| moves.iter().any(|(old, _)| it.covers(old));
     let mut expanded = filter.to_owned();
-    for (old, new) in MOVED {
+    for (old, new) in moves {
         for directive in &directives {
             let rivals = || directives.iter().filter(|it| it.span == directive.span);
             let target = if directive.covers(old) {
@@ -111,7 +143,7 @@ mod tests {
     #[test]
     fn former_and_current_targets_select_the_same_events() {
         let lease = "infinicache_pool::leadership::lease";
-        let commit = "infinicache_cache::cache::commit";
+        let commit = "infinicache_objects::objects::commit";
         for (filter, expected) in [
             ("info", [false, false]),
             ("infinicache_proxy", [true, true]),
@@ -120,6 +152,12 @@ mod tests {
             ("infinicache_proxy::cache::commit=trace", [false, true]),
             ("debug,infinicache_proxy::pool::lease=off", [false, true]),
             ("infinicache_pool=debug", [true, false]),
+            ("infinicache_cache=debug", [false, true]),
+            ("debug,infinicache_cache::cache::commit=off", [true, false]),
+            (
+                "infinicache_cache=debug,infinicache_objects=off",
+                [false, false],
+            ),
             (
                 "infinicache_proxy=debug,infinicache_pool=off",
                 [false, true],
@@ -151,7 +189,7 @@ mod tests {
             // These moved below another target, whose directives now cover them too.
             let is_nested = |new: &str| new.contains("::replica") || new.ends_with("::send");
             for (old, new) in MOVED.iter().filter(|(_, new)| !is_nested(new)) {
-                prop_assert_eq!(logs_debug(&expand(&filter), new), logs_debug(&filter, old), "{}", old);
+                prop_assert_eq!(logs_debug(&follow(MOVED, &filter), new), logs_debug(&filter, old), "{}", old);
             }
         }
 

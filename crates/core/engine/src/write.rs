@@ -147,9 +147,20 @@ pub struct Upload<P: Pool> {
 impl<P: Pool> Upload<P> {
     /// Returns this upload, to be committed through another handle to the same pool.
     #[must_use]
-    pub fn through(mut self, pool: P) -> Self {
-        self.pool = pool;
-        self
+    pub fn through<Q: Pool>(mut self, pool: Q) -> Upload<Q> {
+        Upload {
+            pool,
+            write: self.write,
+            geometry: self.geometry,
+            chunks: std::mem::take(&mut self.chunks),
+            steps: std::mem::replace(&mut self.steps, InFlight::with_capacity(0)),
+            unsent: self.unsent.clone(),
+            reserved: self.reserved,
+            ahead: self.ahead.take(),
+            may_be_recovered: self.may_be_recovered,
+            // Only the new handle may abort the write.
+            settled: std::mem::replace(&mut self.settled, true),
+        }
     }
 }
 

@@ -38,19 +38,9 @@ pub const RULES: &[Rule] = &[
         "after a failover, a command is replayed only if it is known not to have run",
     ),
     rule(
-        "backlog_code_survives_host",
-        Directed::BacklogGrowth,
-        "the writes of a bucket that must survive a host get a code that does",
-    ),
-    rule(
         "backlog_is_bounded",
         Directed::FullBacklog,
         "a write that would exceed the bound of its backlog waits",
-    ),
-    rule(
-        "backlog_is_kept",
-        Directed::WriteBack,
-        "an unflushed write is never evicted",
     ),
     rule(
         "backlog_is_recovered",
@@ -298,6 +288,11 @@ pub const RULES: &[Rule] = &[
         "an entry that is missing from the last group of commits is not taken for a lost write",
     ),
     rule(
+        "journal_is_kept",
+        Directed::WriteBack,
+        "an unflushed write is never evicted",
+    ),
+    rule(
         "key_leases_end_before_resignation",
         Directed::LeasedInHandover,
         "a leader resigns only when no front can use its key leases",
@@ -476,6 +471,11 @@ pub const RULES: &[Rule] = &[
         "pre_vote_at_witness",
         Directed::ColdStart,
         "a replica that has found no peer does not campaign while a leader writes to the witness",
+    ),
+    rule(
+        "promised_code_survives_host",
+        Directed::BacklogGrowth,
+        "the writes of a bucket that must survive a host get a code that does",
     ),
     rule(
         "protection_is_restored",

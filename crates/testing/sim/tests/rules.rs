@@ -50,7 +50,7 @@ fn disabling_any_rule_causes_a_violation() {
 fn fail_points_match_the_rules() {
     let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let mut found = BTreeSet::new();
-    for folder in ["client", "core", "node", "protocols", "proxy"] {
+    for folder in ["client", "core", "leader", "node", "protocols", "proxy"] {
         collect(&crates.join(folder), &mut found);
     }
     let rules: BTreeSet<String> = RULES.iter().map(|it| it.name.to_owned()).collect();

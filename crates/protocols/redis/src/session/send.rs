@@ -4,7 +4,7 @@ use std::iter;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use infinicache_cache::{Keyspace, ObjectRef, TieredReader};
+use infinicache_cache::{Keyspace, ObjectReader, ObjectRef};
 use infinicache_connection::{Error, Output, Writer};
 use infinicache_engine::read::Window;
 use infinicache_resp::Outbox;
@@ -165,7 +165,7 @@ impl<W: Output> ReplySender<W> {
     async fn stream(
         &mut self,
         observer: &RedisObserver,
-        mut reading: TieredReader,
+        mut reading: ObjectReader,
         record: &mut CommandRecord,
     ) -> Result<(), Error> {
         let length = reading.size();
@@ -191,7 +191,7 @@ impl<W: Output> ReplySender<W> {
     async fn parts(
         &mut self,
         observer: &RedisObserver,
-        reading: &mut TieredReader,
+        reading: &mut ObjectReader,
         mut parts: Vec<Bytes>,
     ) -> Result<(), Error> {
         let mut left = reading.size();

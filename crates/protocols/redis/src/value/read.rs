@@ -7,7 +7,7 @@
 use std::ops::{ControlFlow, Range};
 
 use bytes::Bytes;
-use infinicache_cache::{Keyspace, ObjectRef, TieredReader};
+use infinicache_cache::{Keyspace, ObjectReader, ObjectRef};
 use infinicache_engine::{Error, ReadError, ReadRetry};
 use infinicache_wire::pages::Offsets;
 use redis_protocol::resp2::types::BytesFrame;
@@ -106,7 +106,7 @@ pub(crate) enum Reading {
     /// The reply is already known.
     Done(Answer),
     /// The value is being streamed.
-    Stream(TieredReader),
+    Stream(ObjectReader),
 }
 
 impl Readable {
@@ -262,7 +262,7 @@ pub(crate) async fn each_piece(
 }
 
 /// Collects a stream into one buffer. Use this only for small values.
-pub(crate) async fn read_to_end(mut stream: TieredReader) -> Result<Bytes, Error> {
+pub(crate) async fn read_to_end(mut stream: ObjectReader) -> Result<Bytes, Error> {
     let mut value = Vec::new();
     while let Some(pieces) = stream.next().await? {
         value.extend(pieces);

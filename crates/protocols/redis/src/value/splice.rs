@@ -3,7 +3,7 @@
 use std::{collections::VecDeque, ops::Range};
 
 use bytes::Bytes;
-use infinicache_cache::{Keyspace, ObjectRef, TieredReader};
+use infinicache_cache::{Keyspace, ObjectReader, ObjectRef};
 use infinicache_engine::{Expiry, Pieces, WriteOptions, zeros};
 
 use super::{
@@ -69,7 +69,7 @@ struct Spliced<'a> {
     of: Option<ObjectRef>,
     parts: VecDeque<Segment>,
     /// The range of the existing value that is being read.
-    stream: Option<TieredReader>,
+    stream: Option<ObjectReader>,
     /// Bytes that have been read but not returned yet.
     pieces: Pieces,
 }

@@ -1,0 +1,226 @@
+//! What the proxy asks of the cache, apart from the commands of its clients.
+
+use std::ops::Range;
+
+use infinicache_engine::{
+    Budget, CommitOutcome, Error, HotCache, Incident, LatencyTracker, Pool, WriteOptions,
+};
+use infinicache_objects::{Closed, Database, KeyLeases, ObjectRef, Objects, Pinned, RoomCost};
+use infinicache_wire::{
+    ChunkId, MemberId, Version, WriteId,
+    cache_report::{KeptReport, TransferReport},
+    control::{Opened, Placed},
+};
+
+use crate::cache::Cache;
+
+impl Cache {
+    /// Checks that the cache may serve requests.
+    pub fn check_open(&self) -> Result<(), Closed> {
+        self.objects.check_open()
+    }
+
+    /// Returns the leases under which fronts read without asking.
+    pub fn key_leases(&self) -> &KeyLeases {
+        self.objects.key_leases()
+    }
+
+    /// Returns whether `chunk` belongs to an open write and is placed on `member`. If so, resets
+    /// the write's idle timer.
+    pub fn admit_unit(&self, chunk: ChunkId, member: MemberId) -> bool {
+        self.objects.admit_unit(chunk, member)
+    }
+
+    /// Keeps open writes and read leases alive when their connections close, so that the next
+    /// leader can adopt them.
+    pub fn begin_handover(&self) {
+        self.objects.begin_handover();
+    }
+
+    /// Returns whether this proxy, and every proxy that could take over from it, can recover labels
+    /// of `format`. An older successor would free their chunks. The result can change at any time,
+    /// in either direction.
+    pub fn peers_recover(&self, format: u8) -> bool {
+        self.objects.peers_recover(format)
+    }
+
+    /// Returns the cost of objects once the pool has grown on its current hosts.
+    pub fn room_cost(&self, is_pinned: bool) -> RoomCost<'_> {
+        self.objects.room_cost(is_pinned)
+    }
+
+    /// Returns how many bytes of large values fit once the pool has grown to its maximum.
+    pub fn max_room(&self) -> u64 {
+        self.objects.max_room()
+    }
+
+    /// Starts all nodes that `bytes` of further values like `key` need, without waiting for them.
+    pub fn expect_bytes(&self, key: &[u8], bytes: u64) {
+        self.objects.expect_bytes(key, bytes);
+    }
+
+    /// Like [`Self::expect_bytes`], and waits for as long as those nodes keep arriving.
+    pub async fn until_grown_for(&self, key: &[u8], bytes: u64) {
+        self.objects.until_grown_for(key, bytes).await;
+    }
+
+    /// Returns whether further nodes may start on further hosts, and so allow a wider code.
+    pub fn may_gain_hosts(&self) -> bool {
+        self.objects.may_gain_hosts()
+    }
+
+    /// Wakes nodes if none is awake, waits as long as a write would, and returns whether one is awake.
+    pub async fn wake_first_nodes(&self) -> bool {
+        self.objects.wake_first_nodes().await
+    }
+
+    /// Returns how much must stay on the nodes, and how much may. Also updates the limit on writes.
+    pub fn kept(&self) -> KeptReport {
+        self.objects.kept()
+    }
+
+    /// Replaces the set of pinned keys.
+    pub fn set_pinned(&self, pinned: Pinned) {
+        self.objects.set_pinned(pinned);
+    }
+
+    /// Returns the version of the list of pins, if there is one. Does not count as a use of the cache.
+    pub fn pins_version(&self) -> Option<Version> {
+        self.objects.pins_version()
+    }
+
+    /// Returns whether the pages of `key` in `database` are pinned.
+    pub fn is_pinned(&self, database: Database, key: &[u8]) -> bool {
+        self.objects.is_pinned(&database.encode(key))
+    }
+
+    /// Returns the smallest quota that applies to `key` in `database`.
+    pub fn quota_of(&self, database: Database, key: &[u8]) -> Option<u64> {
+        Some(self.objects.smallest_quota(&database.encode(key))?.0)
+    }
+
+    /// Waits for the pages of an origin's object that are being stored or restored. Returns whether all
+    /// are on the nodes.
+    pub async fn until_stored(&self, key: &[u8]) -> bool {
+        self.features.read_through.until_stored(key).await
+    }
+
+    /// Returns the ranges of the current version of a paged object that are not on the nodes, or
+    /// `None` if the leader knows no such object.
+    pub fn missing_ranges(&self, database: Database, key: &[u8]) -> Option<Vec<Range<u64>>> {
+        self.features.read_through.missing_ranges(database, key)
+    }
+
+    /// Returns whether each byte of the current version of a paged object is on the nodes or parked.
+    pub fn has_all_pages(&self, database: Database, key: &[u8]) -> bool {
+        self.features.read_through.has_all_pages(database, key)
+    }
+
+    /// Fetches the missing pages of `key`. It skips those that need a read: parked ones, those of an origin
+    /// without ranges, and all after a change of the object or a failure of the pool.
+    pub async fn fetch_missing_pages(&self, key: &[u8]) -> Result<(), Error> {
+        self.features.read_through.fetch_missing_pages(key).await
+    }
+
+    /// Returns how many pinned objects were written without being cached whole, as happens in a full pool.
+    pub fn uncached_pinned_writes(&self) -> u64 {
+        self.features.read_through.uncached_pinned_writes()
+    }
+
+    /// Returns the bytes that each flush has sent since this leader took over, and those that are left.
+    pub fn flush_progress(&self) -> Vec<TransferReport> {
+        self.features.write_back.flush_progress()
+    }
+
+    /// Sets what this leader's next record at the witness says about the backlogs. Call this after recovery.
+    pub fn update_backlog_mark(&self) {
+        self.features.write_back.update_backlog_mark();
+    }
+
+    /// Has the mirrored file `target` of `size` bytes fetched by a worker whose mirrors have the hash `mirrors`.
+    /// Otherwise, or unless it then `is_cached`, runs `in_leader`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `in_leader` does.
+    pub async fn fetch_mirrored<E>(
+        &self,
+        mirrors: Option<u64>,
+        target: &str,
+        size: u64,
+        is_cached: impl FnOnce() -> bool,
+        in_leader: impl Future<Output = Result<(), E>>,
+    ) -> Result<(), E> {
+        self.features
+            .transfers
+            .fetch_mirrored(&self.objects, mirrors, target, size, is_cached, in_leader)
+            .await
+    }
+
+    /// Takes all transfers back from the workers. Call it before their connections are drained.
+    pub fn dismiss_workers(&self) {
+        self.features.transfers.close();
+    }
+}
+
+impl Pool for Cache {
+    type Link = <Objects as Pool>::Link;
+    type Value = ObjectRef;
+
+    fn link(&self, member: MemberId) -> Option<Self::Link> {
+        self.objects.link(member)
+    }
+
+    fn budget(&self) -> &Budget {
+        self.objects.budget()
+    }
+
+    fn hot_cache(&self) -> Option<&HotCache> {
+        self.objects.hot_cache()
+    }
+
+    fn latencies(&self) -> &LatencyTracker {
+        self.objects.latencies()
+    }
+
+    fn note(&self, incident: Incident) {
+        self.objects.note(incident);
+    }
+
+    fn commits_in_order(&self) -> bool {
+        self.objects.commits_in_order()
+    }
+
+    fn full_stripe(&self) -> usize {
+        self.objects.full_stripe()
+    }
+
+    async fn open(&self, key: &[u8], size: Option<u64>, blind: bool) -> Result<Opened, Error> {
+        self.objects.open(key, size, blind).await
+    }
+
+    async fn reserve(&self, write: WriteId, bytes: u64) -> Result<u64, Error> {
+        self.objects.reserve(write, bytes).await
+    }
+
+    async fn reserve_unused(&self, write: WriteId, bytes: u64) -> Result<u64, Error> {
+        self.objects.reserve_unused(write, bytes).await
+    }
+
+    async fn replace(&self, write: WriteId, index: u8) -> Result<Placed, Error> {
+        self.objects.replace(write, index).await
+    }
+
+    async fn commit(
+        &self,
+        write: WriteId,
+        size: u64,
+        options: &WriteOptions,
+    ) -> Result<CommitOutcome<ObjectRef>, Error> {
+        self.objects.commit(write, size, options).await
+    }
+
+    fn abort(&self, write: WriteId) {
+        self.objects.abort(write);
+    }
+}

@@ -1,0 +1,101 @@
+//! The state that the tasks share, and their reports.
+
+use std::{sync::Arc, time::Duration};
+
+use infinicache_objects::{Channels, Damage, Growth, Object, Objects, Traffic};
+use infinicache_pool::Nodes;
+use infinicache_transfers::{Pace, Rate, Transfers};
+use infinicache_wire::cache_report::{CacheReport, TransferReport};
+use prometheus_client::registry::Registry;
+
+use crate::{metrics::MaintenanceMetrics, repair_queue::RepairQueue};
+
+/// The cache as maintenance sees it. Clones share the same state.
+#[derive(Clone)]
+pub struct Maintenance {
+    pub(crate) objects: Objects,
+    pub(crate) nodes: Nodes,
+    pub(crate) transfers: Transfers,
+    pub(crate) growth: Arc<Growth>,
+    pub(crate) traffic: Arc<Traffic>,
+    pub(crate) pace: Arc<Pace>,
+    pub(crate) repairs: Arc<RepairQueue>,
+    pub(crate) metrics: Arc<MaintenanceMetrics>,
+}
+
+/// What the pool owes to writes that exist nowhere else.
+#[derive(Clone)]
+pub struct Duties {
+    /// True if some must survive a host, whatever the pool's other values do.
+    pub has_host_promises: bool,
+    /// Returns the age of the oldest one that is waiting for its origin, if there is any.
+    pub unflushed_age: Arc<dyn Fn() -> Option<Duration> + Send + Sync>,
+}
+
+impl Maintenance {
+    /// Creates the state. Nothing runs until [`Self::spawn`] is called. The tasks keep `pace` up to date.
+    pub fn new(
+        objects: Objects,
+        nodes: Nodes,
+        transfers: Transfers,
+        channels: &Channels,
+        pace: Arc<Pace>,
+    ) -> Self {
+        Self {
+            objects,
+            nodes,
+            transfers,
+            growth: channels.growth.clone(),
+            traffic: channels.traffic.clone(),
+            pace,
+            repairs: Arc::default(),
+            metrics: Arc::default(),
+        }
+    }
+
+    /// Queues an object for repair or evacuation.
+    pub fn enqueue(&self, object: &Arc<Object>, damage: Damage) {
+        self.repairs.add(object, damage);
+    }
+
+    /// Returns how many rewrites a task without a rate limit may run concurrently.
+    pub fn concurrency(&self) -> usize {
+        self.transfers
+            .max_pool_transfers()
+            .min(self.pace.factor() as usize)
+    }
+
+    /// Adds the state of repair, and the wanted size of the pool, to `report`.
+    pub fn describe(&self, report: &mut CacheReport) {
+        let parity = self.objects.settings().code.parity();
+        let degraded = self.repairs.len();
+        report.degraded_objects = degraded as u64;
+        report.evacuating_objects = self.repairs.intact(parity).min(degraded) as u64;
+        report.losses_survivable = self.repairs.min_margin().unwrap_or(parity).min(parity) as u32;
+        report.repair_backlog_bytes = self.repairs.bytes();
+        report.repaired_chunks = self.metrics.repaired_chunks();
+        report.wanted_nodes = Some(self.growth.update(|sizing| sizing.wanted_nodes()));
+    }
+
+    /// Returns the bytes that repair has restored since this leader took over, and those that are left.
+    pub fn repair_progress(&self) -> TransferReport {
+        TransferReport {
+            name: "repair".into(),
+            done_bytes: self.metrics.repaired_bytes(),
+            left_bytes: self.repairs.bytes(),
+            bytes_per_second: 0,
+        }
+    }
+
+    /// Adds the metrics of maintenance to `registry`.
+    pub fn register_metrics(&self, registry: &mut Registry) {
+        self.metrics.register(registry);
+    }
+
+    /// Updates the gauges among those metrics.
+    pub fn refresh_metrics(&self, repair_rate: Rate) {
+        self.metrics.degraded.set(self.repairs.len() as i64);
+        self.metrics
+            .set_repair_backlog(self.repairs.bytes(), self.pace.yielding(repair_rate));
+    }
+}

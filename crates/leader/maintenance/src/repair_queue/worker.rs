@@ -1,0 +1,110 @@
+//! Takes objects from a repair queue, and backs off while they keep failing.
+
+use std::{sync::Arc, time::Duration};
+
+use infinicache_engine::Error;
+use infinicache_host::backoff::Backoff;
+use infinicache_objects::{Damage, Object};
+use tokio::time::{self, Instant};
+
+use super::RepairQueue;
+
+/// The backoff after consecutive failures.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
+
+/// A consumer of one queue.
+///
+/// If the pool has no target node, every queued object fails, and there may be a million. The
+/// worker therefore has its own backoff in addition to that of each object.
+pub(crate) struct Worker {
+    queue: Arc<RepairQueue>,
+    kind: Damage,
+    /// The number of consecutive failures.
+    failures: u32,
+    not_before: Instant,
+}
+
+impl Worker {
+    pub(crate) fn new(queue: Arc<RepairQueue>, kind: Damage) -> Self {
+        Self {
+            queue,
+            kind,
+            failures: 0,
+            not_before: Instant::now(),
+        }
+    }
+
+    /// Waits for the most degraded object. The caller must then call `done` or `failed`.
+    pub(crate) async fn next(&self) -> Arc<Object> {
+        time::sleep_until(self.not_before).await;
+        self.queue.next(self.kind).await
+    }
+
+    /// Records that an object was processed or no longer exists.
+    pub(crate) fn done(&mut self, object: &Arc<Object>) {
+        self.failures = 0;
+        self.queue.done(object, self.kind);
+    }
+
+    /// Records that processing an object failed, and schedules a retry.
+    pub(crate) fn failed(&mut self, object: &Arc<Object>, error: &Error) {
+        self.not_before = Instant::now() + BACKOFF.wait(self.failures);
+        self.failures = self.failures.saturating_add(1);
+        self.queue.failed(object, self.kind, error);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use infinicache_objects::fixture;
+
+    use super::*;
+
+    const OBJECTS: usize = 1000;
+
+    fn repair_queue() -> (Arc<RepairQueue>, Vec<Arc<Object>>) {
+        let queue = Arc::new(RepairQueue::default());
+        let object = |_| fixture::object("key", 2048, (2, 2), None);
+        let objects: Vec<_> = (0..OBJECTS).map(object).collect();
+        let kind = Damage::Draining;
+        objects.iter().for_each(|object| queue.add(object, kind));
+        (queue, objects)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn worker_backs_off_when_all_objects_fail() {
+        let (queue, _objects) = repair_queue();
+        let mut worker = Worker::new(queue, Damage::Draining);
+        let mut attempts = 0;
+        let working = async {
+            loop {
+                let object = worker.next().await;
+                attempts += 1;
+                worker.failed(&object, &Error::NoWrite);
+            }
+        };
+        let minute = Duration::from_secs(60);
+        assert!(time::timeout(minute, working).await.is_err());
+        assert!((60..80).contains(&attempts), "{attempts}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn success_resets_the_backoff() {
+        let (queue, objects) = repair_queue();
+        let mut worker = Worker::new(queue.clone(), Damage::Draining);
+        for object in &objects[..5] {
+            assert!(Arc::ptr_eq(&worker.next().await, object));
+            worker.failed(object, &Error::NoWrite);
+        }
+        worker.next().await;
+        worker.done(&objects[5]);
+        let began = Instant::now();
+        for object in &objects[6..] {
+            let taken = worker.next().await;
+            assert!(Arc::ptr_eq(&taken, object));
+            worker.done(&taken);
+        }
+        assert_eq!(began.elapsed(), Duration::ZERO);
+        assert_eq!(queue.len(), 5);
+    }
+}

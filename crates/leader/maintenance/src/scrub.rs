@@ -1,0 +1,265 @@
+//! Periodically verifies data that clients do not read, so that it is intact when they do.
+//!
+//! The scrubber cycles slowly through all objects and has the nodes verify every unit of those that were
+//! not used recently. It reads a unit only if its node does not confirm it. If the unit is missing or does not
+//! match its writer's checksum, the chunk is treated as lost and repair rebuilds it.
+
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::{FutureExt, StreamExt, stream};
+use infinicache_engine::{Holders, Incident, NodeLink, Pool};
+use infinicache_objects::{Object, ObjectRef};
+use infinicache_pool::Member;
+use infinicache_transfers::Rate;
+use infinicache_wire::{ChunkId, Reply, Request, checksum};
+use tokio::time;
+use tracing::warn;
+
+use crate::{maintenance::Maintenance, repair::holders};
+
+/// The number of catalog slots to fetch at a time.
+const BATCH: usize = 100;
+
+/// The rate for one object, at which the round trip for each unit adds little.
+const OBJECT_RATE: u64 = 16 << 20;
+
+/// The pause between rounds, and while the cache is not serving requests.
+const PAUSE: Duration = Duration::from_secs(10);
+
+/// The minimum cost of a unit in bytes, so that many small objects do not cause a burst.
+const MIN_COST: u64 = 4 << 10;
+
+/// The result of checking one unit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Finding {
+    Sound,
+    Missing,
+    Corrupt,
+    /// The member did not reply, so the state of the unit is unknown.
+    Unknown,
+}
+
+/// Scrubs continuously at `rate`. Returns immediately if that is 0.
+pub(crate) async fn run(cache: Maintenance, rate: Rate) {
+    if rate == Rate::Fixed(0) {
+        return;
+    }
+    loop {
+        time::sleep(PAUSE).await;
+        let mut from = Some(0);
+        while let Some(slot) = from
+            && cache.objects.check_open().is_ok()
+        {
+            let (objects, next) = cache.objects.walk_weak(slot, BATCH);
+            let total = cache.pace.yielding(rate);
+            let parallel = (total / OBJECT_RATE).clamp(1, BATCH as u64);
+            let cache = &cache;
+            let scrubbing =
+                stream::iter(objects).for_each_concurrent(parallel as usize, |object| async move {
+                    scrub(cache, &object, total / parallel).await;
+                });
+            scrubbing.boxed().await;
+            from = next;
+            // Parked objects never reach an await point, so yield here.
+            tokio::task::coop::consume_budget().await;
+        }
+    }
+}
+
+/// Verifies all chunks of an object.
+///
+/// Holds only a weak reference while waiting, so that evicting the object frees its memory.
+async fn scrub(cache: &Maintenance, object: &Weak<Object>, bytes_per_second: u64) {
+    let Some(width) = object.upgrade().map(|object| object.code().width()) else {
+        return;
+    };
+    for index in 0..width {
+        let Some((units, holder)) = object.upgrade().map(|object| {
+            let units = ObjectRef(object.clone()).geometry().chunk_units(index);
+            (units, holders(cache, &object).swap_remove(index))
+        }) else {
+            return;
+        };
+        let Some(member) = holder.filter(|member| !member.must_evacuate()) else {
+            continue;
+        };
+        for unit in 0..units {
+            let Some((chunk, length)) = unit_to_check(object, index, unit) else {
+                return;
+            };
+            let finding = check_unit(cache, &member, chunk, unit, length).await;
+            let incident = match finding {
+                Finding::Sound => None,
+                Finding::Missing => Some(Incident::Missing(chunk, member.id)),
+                Finding::Corrupt => Some(Incident::Corrupt(chunk, member.id)),
+                Finding::Unknown => break,
+            };
+            cache.metrics.scrubbed(length as u64);
+            let cost = (length as u64).max(MIN_COST) * 1_000_000 / bytes_per_second;
+            // If the object was removed in the meantime, its members may have freed the chunk.
+            if let Some(incident) = incident
+                && let Some(found) = object.upgrade().map(ObjectRef)
+                && !found.0.is_dead()
+                && found.holder(index) == Some(member.id)
+            {
+                warn!(%chunk, unit, member = %member.id, ?finding, "scrub found a bad chunk; queuing it for repair");
+                cache.metrics.scrub_fault();
+                cache.objects.note(incident);
+                found.give_up(index, member.id);
+                break;
+            }
+            time::sleep(Duration::from_micros(cost)).await;
+        }
+    }
+}
+
+/// Returns a unit's chunk and length, or `None` if the object was removed or used recently.
+fn unit_to_check(object: &Weak<Object>, index: usize, unit: u32) -> Option<(ChunkId, usize)> {
+    let is_idle = |object: &Arc<Object>| !object.is_dead() && !object.reference_bit().is_set();
+    let object = object.upgrade().filter(is_idle)?;
+    let chunk = object.chunk(index);
+    Some((chunk, ObjectRef(object).geometry().unit_len(unit, index)))
+}
+
+async fn check_unit(
+    cache: &Maintenance,
+    member: &Member,
+    chunk: ChunkId,
+    unit: u32,
+    length: usize,
+) -> Finding {
+    // Clients have priority: use only spare memory, and do not wake a node.
+    let memory = cache.objects.budget().reserve_spare(length);
+    let (Some(link), Some(_memory)) = (member.link(), memory) else {
+        return Finding::Unknown;
+    };
+    if link
+        .call(Request::Get {
+            chunk,
+            unit,
+            want: 0,
+        })
+        .await
+        == Reply::DONE
+    {
+        return Finding::Sound;
+    }
+    let want = length as u32;
+    classify_reply(
+        chunk,
+        unit,
+        length,
+        link.call(Request::Get { chunk, unit, want }).await,
+    )
+}
+
+fn classify_reply(chunk: ChunkId, unit: u32, length: usize, reply: Reply) -> Finding {
+    let is_sound =
+        |bytes: &Bytes, expected| bytes.len() == length && checksum(chunk, unit, bytes) == expected;
+    match reply {
+        Reply::Done { bytes, checksum } if is_sound(&bytes, checksum) => Finding::Sound,
+        Reply::Done { .. } => Finding::Corrupt,
+        Reply::NotFound => Finding::Missing,
+        _ => Finding::Unknown,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use infinicache_objects::fixture::OneNode;
+    use infinicache_wire::WriteId;
+
+    use super::*;
+    use crate::fixture::maintenance;
+
+    /// Scrubs an object with two chunks on one member, which returns only the first unit of each
+    /// and corrupts the second chunk. Returns which chunks remain, and the metrics.
+    async fn scrubbed(size: u64) -> (Vec<bool>, String) {
+        let node = OneNode::new().await;
+        let (cache, object) = (maintenance(&node), node.object(size));
+        scrub(&cache, &Arc::downgrade(&object), 1 << 30).await;
+        let held = object.members().iter().map(Option::is_some).collect();
+        assert_eq!(node.take_repairs(), 1);
+        (held, metrics_of(&cache))
+    }
+
+    fn metrics_of(cache: &Maintenance) -> String {
+        let mut registry = prometheus_client::registry::Registry::with_prefix("infinicache_proxy");
+        cache.register_metrics(&mut registry);
+        cache.objects.register_metrics(&mut registry);
+        infinicache_daemon::exposition::text(&registry)
+    }
+
+    #[tokio::test]
+    async fn only_the_corrupt_chunk_is_queued_for_repair() {
+        let (held, text) = scrubbed(1000).await;
+        assert_eq!(held, [true, false]);
+        assert!(text.contains("infinicache_proxy_scrub_faults_total 1\n"));
+        let corrupt = "infinicache_proxy_read_incidents_total{reason=\"corrupt\"} 1\n";
+        assert!(text.contains(corrupt), "{text}");
+    }
+
+    #[tokio::test]
+    async fn chunk_with_a_missing_unit_is_dropped() {
+        let (held, text) = scrubbed(infinicache_erasure::UNIT_MAX as u64 + 1).await;
+        assert_eq!(held, [false, false]);
+        assert!(text.contains("infinicache_proxy_scrub_faults_total 2\n"));
+        let missing = "infinicache_proxy_read_incidents_total{reason=\"missing\"} 1\n";
+        assert!(text.contains(missing), "{text}");
+    }
+
+    #[tokio::test]
+    async fn scrub_does_not_keep_the_object_alive() {
+        let node = OneNode::new().await;
+        let object = node.object(1000);
+        node.pool.stop_replying();
+        let weak = Arc::downgrade(&object);
+        let cache = maintenance(&node);
+        let mut scrubbing = std::pin::pin!(scrub(&cache, &weak, 1 << 30));
+        assert!(futures_util::poll!(&mut scrubbing).is_pending());
+        object.retire();
+        drop(object);
+        assert_eq!(weak.strong_count(), 0, "the object should be freed");
+    }
+
+    #[tokio::test]
+    async fn object_removed_during_scrub_is_not_a_fault() {
+        let node = OneNode::new().await;
+        let object = node.object(1000);
+        // Drop the intact chunk, so that the corrupt one is checked first.
+        ObjectRef(object.clone()).give_up(0, node.member);
+        let weak = Arc::downgrade(&object);
+        let cache = maintenance(&node);
+        let mut scrubbing = std::pin::pin!(scrub(&cache, &weak, 1 << 30));
+        assert!(futures_util::poll!(&mut scrubbing).is_pending());
+        object.retire();
+        scrubbing.await;
+        let text = metrics_of(&cache);
+        assert!(text.contains("infinicache_proxy_scrub_faults_total 0\n"));
+    }
+
+    #[test]
+    fn replies_are_classified() {
+        let (epoch, sequence) = (1, 2);
+        let write = WriteId { epoch, sequence };
+        let chunk = ChunkId { write, index: 3 };
+        let bytes = Bytes::from_static(b"unit");
+        let expected = checksum(chunk, 5, &bytes);
+        let of = |bytes: &Bytes, unit| {
+            let (bytes, checksum) = (bytes.clone(), expected);
+            classify_reply(chunk, unit, 4, Reply::Done { bytes, checksum })
+        };
+        assert_eq!(of(&bytes, 5), Finding::Sound);
+        assert_eq!(of(&bytes, 6), Finding::Corrupt);
+        assert_eq!(of(&Bytes::from_static(b"unix"), 5), Finding::Corrupt);
+        assert_eq!(of(&bytes.slice(..3), 5), Finding::Corrupt);
+        let classify = |reply| classify_reply(chunk, 5, 4, reply);
+        assert_eq!(classify(Reply::NotFound), Finding::Missing);
+        assert_eq!(classify(Reply::Late), Finding::Unknown);
+        assert_eq!(classify(Reply::Unreachable), Finding::Unknown);
+    }
+}

@@ -1,0 +1,148 @@
+//! Backpressure: a write that finds its class full waits for cold values to move to the next class.
+//!
+//! Writes wait only while that class keeps up. Otherwise they evict, as if it did not exist.
+
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use infinicache_host::clock;
+use infinicache_pool::Member;
+use infinicache_wire::NodeClass;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::{sync::Notify, time};
+use tracing::warn;
+
+/// How long writes stop waiting after one has timed out.
+const STALLED_PAUSE: Duration = Duration::from_secs(30);
+
+/// A write waits at most this many times the limit, even if demotion makes progress.
+const MAX_WAITS: u32 = 10;
+
+/// How often a waiting write checks again.
+const POLL: Duration = Duration::from_millis(50);
+
+/// The backpressure state of each class.
+#[derive(Debug, Default)]
+pub struct Pressures(Mutex<BTreeMap<NodeClass, Arc<Pressure>>>);
+
+/// The state shared by the writes of a class and its demotion task.
+#[derive(Debug, Default)]
+pub struct Pressure {
+    state: Mutex<PressureState>,
+    /// Notified when a write waits for space.
+    pub waiting: Notify,
+    /// Notified when a write finds nothing to evict, so that migrations release their values.
+    pub blocked: Notify,
+}
+
+#[derive(Debug, Default)]
+struct PressureState {
+    wait_limit: Duration,
+    paused_until: Option<Instant>,
+    /// When demotion last freed space.
+    progressed_at: Option<Instant>,
+    wanted: u64,
+}
+
+impl Pressures {
+    /// Returns the pressure on the nodes of `class`.
+    pub fn of(&self, class: NodeClass) -> Arc<Pressure> {
+        let mut all = self.0.lock();
+        all.entry(class).or_default().clone()
+    }
+}
+
+impl Pressure {
+    /// Sets how long a write may wait. Initially, writes do not wait.
+    pub fn set_wait_limit(&self, wait_limit: Duration) {
+        self.state().wait_limit = wait_limit;
+    }
+
+    /// Records that demotion has freed space, so that the waiting writes keep waiting.
+    pub fn record_progress(&self) {
+        self.state().progressed_at = Some(clock::now());
+    }
+
+    /// Returns the most bytes that a write has needed on one member since the last call.
+    pub fn take_wanted(&self) -> u64 {
+        std::mem::take(&mut self.state().wanted)
+    }
+
+    /// Waits briefly for `bytes` on `member`, for a write that started waiting at `since`. Returns
+    /// `false` if it may not wait. If a write that `evicts` times out, later ones stop waiting too.
+    pub(crate) async fn wait_for_space(
+        &self,
+        member: &Member,
+        bytes: u64,
+        since: Instant,
+        evicts: bool,
+    ) -> bool {
+        let waits = self.state().admit(bytes, since, clock::now(), evicts);
+        if waits {
+            self.waiting.notify_one();
+            let _ = time::timeout(POLL, member.memory.freed()).await;
+        }
+        waits
+    }
+
+    fn state(&self) -> MutexGuard<'_, PressureState> {
+        self.state.lock()
+    }
+}
+
+impl PressureState {
+    fn admit(&mut self, bytes: u64, since: Instant, now: Instant, evicts: bool) -> bool {
+        if self.wait_limit.is_zero() || self.paused_until > Some(now) {
+            return false;
+        }
+        let progressed_at = self.progressed_at.filter(|_| evicts).unwrap_or(since);
+        let stalled_for = now.saturating_duration_since(progressed_at.max(since));
+        if stalled_for >= self.wait_limit || now - since >= self.wait_limit * MAX_WAITS {
+            if evicts {
+                warn!("demotion to the next class of nodes cannot keep up; evicting values");
+                self.paused_until = Some(now + STALLED_PAUSE);
+            }
+            return false;
+        }
+        self.wanted = self.wanted.max(bytes);
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timeout_pauses_waiting_for_all_writes() {
+        let (mut state, start) = (PressureState::default(), Instant::now());
+        assert!(
+            !state.admit(1, start, start, true),
+            "there is no next class"
+        );
+        state.wait_limit = Duration::from_secs(2);
+        let at = |seconds| start + Duration::from_secs(seconds);
+        assert!(
+            !state.admit(1, at(0), at(2), false),
+            "a promotion's timeout does not affect other writes"
+        );
+        let waits = [(0, 1), (0, 2), (31, 31), (32, 32)]
+            .map(|(since, now)| state.admit(1, at(since), at(now), true));
+        assert_eq!(waits, [true, false, false, true]);
+    }
+
+    #[test]
+    fn writes_wait_longer_while_demotion_makes_progress() {
+        let (mut state, start) = (PressureState::default(), Instant::now());
+        state.wait_limit = Duration::from_secs(2);
+        let waits = [5, 19, 20].map(|seconds| {
+            let now = start + Duration::from_secs(seconds);
+            state.progressed_at = Some(now);
+            state.admit(1, start, now, true)
+        });
+        assert_eq!(waits, [true, true, false]);
+    }
+}

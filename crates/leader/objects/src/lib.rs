@@ -1,0 +1,85 @@
+//! The objects of an infinicache leader: the catalog, placement, commits, eviction and capacity.
+//!
+//! [`Objects`] stores values on the nodes of a pool. It knows neither client protocols nor origins' clients, and no
+//! feature that is built on it: a feature says what its objects need through [`ObjectOwner`]. It leaves waking nodes and
+//! membership to `infinicache-pool`, and moving bytes to `infinicache-engine`.
+//!
+//! In reading order:
+//!
+//! - `keys`: how tenants, databases and internal objects are encoded in keys; `role`: what an object is for;
+//! - `object`: one object, and the lists and records that it refers to;
+//! - `metadata`: the catalog, key locks, tombstones, leases and quotas; `policies`: settings by key prefix;
+//! - `objects`: the operations; `owner`: the interface to features;
+//! - `capacity`: space accounting, backpressure and the size of the pool;
+//! - `hosts`: which codes survive the loss of a host, and whether the content does;
+//! - `gc_queue` and `background_tasks`: deferred work;
+//! - `traffic` and `metrics`: what is counted.
+#![forbid(unsafe_code)]
+
+mod background_tasks;
+mod capacity;
+#[cfg(any(test, feature = "testing"))]
+pub mod fixture;
+mod gc_queue;
+mod hosts;
+mod keys;
+mod metadata;
+mod metrics;
+mod object;
+mod objects;
+mod owner;
+mod policies;
+mod role;
+mod traffic;
+
+pub use crate::{
+    background_tasks::BackgroundTasks,
+    capacity::{
+        Share,
+        backup_requests::{BackupClaim, BackupRequests},
+        growth::Growth,
+        open_writes::{PartWrite, ReserveMode},
+        pressure::Pressures,
+        sizing::{WAKE_PERCENT, chunk_fits, within},
+    },
+    hosts::{
+        awake::AwakeHosts,
+        counts::HostCounts,
+        protection::{Protection, working_holders},
+        tolerance::Tolerance,
+    },
+    keys::{
+        database::{Database, bucket_of},
+        internal_key::{FlushScope, InternalKey},
+        namespace::Namespace,
+        page_key::{self, MAX_VALIDATOR_LEN, PageOwner, UNKNOWN_SIZE},
+        tenant::{self, PerTenant, Prefix},
+    },
+    metadata::{
+        catalog::{
+            retention::{Pinned, Retention, Worth},
+            ring::recency::Scope,
+            tally::{KeyCount, Tally},
+        },
+        key_changes::{self, Change, KeyChanges},
+        key_leases::{KEY_LEASE_TIME, KeyLeases, LeaseRequest},
+        promise::Promise,
+    },
+    object::{
+        Content, Extent, ExtentList, Object, ObjectRef, OriginRecord, Slice, WritePath, Written,
+        content::Layout,
+        record_state::{Check, LeaseState, RecordState},
+        reference_bit::next_stamp,
+    },
+    objects::{
+        Channels, Closed, ObjectSettings, Objects, client_resources::ClientResources,
+        housekeeping::Damage, key_watch::KeyWatch, limits::TenantUsage, lookup::KeyHistory,
+        object_reader::ObjectReader, open::Migration, placement::Survive,
+        reconcile::fetch_inventory_page, room_cost::RoomCost, stored_extents::StoredExtent,
+        value_reader::ValueReader, writing::belongs_to_origin,
+    },
+    owner::{Deleted, ObjectOwner, Recovery},
+    policies::{KeyPolicies, PolicyDefaults},
+    role::{ObjectKey, Role},
+    traffic::Traffic,
+};

@@ -1,0 +1,170 @@
+//! Where an object's bytes are, and what else refers to them.
+
+use std::sync::{Arc, atomic::Ordering::Relaxed};
+
+use infinicache_wire::Version;
+
+use super::{Content, Extent, ExtentList, Object, OriginRecord};
+use crate::role::Role;
+
+/// Where the bytes of a value are.
+#[derive(Clone, Copy, Debug)]
+pub enum Layout<'a> {
+    /// In the object's own chunks.
+    Whole,
+    /// In the backing store.
+    Parked,
+    /// In extents on the nodes.
+    Listed(&'a ExtentList),
+    /// In pages, each of which is on the nodes, in the backing store or at its source.
+    Paged(&'a Arc<OriginRecord>),
+}
+
+impl Object {
+    /// Notices that an origin's object has taken over this extent. That changes its bytes in the
+    /// tallies, so the ring calls it only while it does not count the object.
+    pub(crate) fn classify(&self) {
+        if self
+            .as_extent()
+            .is_some_and(|extent| !extent.owners().is_empty())
+        {
+            self.is_adopted.store(true, Relaxed);
+        }
+    }
+
+    /// Returns whether this is a page or a written extent of an origin's object.
+    pub fn has_origin_bytes(&self) -> bool {
+        self.is_page() || self.is_adopted.load(Relaxed)
+    }
+
+    /// Returns whether this is an extent of an unfinished write through, or was one.
+    pub(crate) fn is_staged(&self) -> bool {
+        self.as_extent().is_some_and(|extent| extent.is_staged())
+    }
+
+    /// Returns the version that clients see. A revalidation gives an origin's object a new head,
+    /// but does not change this.
+    pub fn value_version(&self) -> Version {
+        self.origin_record().map_or(self.version, |it| it.record.id)
+    }
+
+    /// Returns the length of the value.
+    pub fn size(&self) -> u64 {
+        match self.head_content() {
+            Some(Content::Listed(list)) => list.size(),
+            Some(Content::Paged(origin)) => origin.record.size,
+            _ => self.stored_size(),
+        }
+    }
+
+    /// Returns the bytes that count toward quotas. Extents count through each value that lists them.
+    /// Those of an origin's object count by themselves, like its pages, because
+    /// they come and go one by one.
+    pub fn quota_bytes(&self) -> u64 {
+        match self.origin_record() {
+            None if self.counts_for_quotas() => self.size(),
+            _ => 0,
+        }
+    }
+
+    /// Makes a head the one whose use counts for its extents. It must be complete by then.
+    pub(crate) fn claim_extents(self: &Arc<Self>) {
+        if let Some(list) = self.extents() {
+            list.set_head(Arc::downgrade(self));
+        }
+    }
+
+    pub(crate) fn content(&self) -> Option<&Content> {
+        self.content.as_deref()
+    }
+
+    fn head_content(&self) -> Option<&Content> {
+        // Checking the size first keeps ordinary reads within the first two cache lines.
+        (self.stored_size() == 0).then(|| self.content())?
+    }
+
+    /// Returns where the bytes of the value are.
+    pub fn layout(&self) -> Layout<'_> {
+        match self.head_content() {
+            Some(Content::Listed(list)) => Layout::Listed(list),
+            Some(Content::Paged(record)) => Layout::Paged(record),
+            _ if self.residence.is_parked() => Layout::Parked,
+            _ => Layout::Whole,
+        }
+    }
+
+    /// Returns whether this is an empty object whose value is in extents or pages.
+    pub fn is_head(&self) -> bool {
+        matches!(
+            self.head_content(),
+            Some(Content::Listed(_) | Content::Paged(_))
+        )
+    }
+
+    /// Returns the list if this is the head of a listed value.
+    pub fn extents(&self) -> Option<&ExtentList> {
+        match self.head_content()? {
+            Content::Listed(list) => Some(list),
+            _ => None,
+        }
+    }
+
+    /// Returns the record if this is the head of an origin's object.
+    pub fn origin_record(&self) -> Option<&Arc<OriginRecord>> {
+        match self.head_content()? {
+            Content::Paged(record) => Some(record),
+            _ => None,
+        }
+    }
+
+    /// Returns the extent that this object stores, unless no value needs it.
+    pub fn as_extent(&self) -> Option<Arc<Extent>> {
+        match self.content()? {
+            Content::Extent(extent) => extent.upgrade(),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the bytes can be fetched again, from a source or from the backing store.
+    pub(crate) fn has_other_copy(&self) -> bool {
+        self.has_origin_bytes() && self.as_extent().is_none_or(|extent| !extent.is_listed())
+            || self.origin_record().is_some()
+            || self.residence.is_backed_up()
+    }
+
+    /// Returns its place in the eviction order. An extent is used whenever one of its values is.
+    pub(crate) fn last_use(&self) -> u64 {
+        if self.has_origin_bytes() || self.is_staged() {
+            return self.reference_bit.stamp();
+        }
+        let heads = self.as_extent().map(|it| it.heads());
+        for head in heads.iter().flatten().flatten() {
+            self.reference_bit.raise(&head.reference_bit);
+        }
+        self.reference_bit.stamp()
+    }
+
+    /// Returns whether this is a value or has bytes of an origin, which quotas count and evict.
+    pub(crate) fn counts_for_quotas(&self) -> bool {
+        !self.role.is_internal() && self.role != Role::Segment || self.has_origin_bytes()
+    }
+
+    /// Returns the end of its time to live in Unix milliseconds. The head of a
+    /// [written](super::Written) object stays beyond that.
+    pub fn valid_until(&self) -> Option<u64> {
+        let of_record = || self.origin_record()?.state().expires_at;
+        self.expiration.at_ms().or_else(of_record)
+    }
+
+    /// Returns whether this is in a journal, or is an extent that one lists or is about to list.
+    pub fn is_journaled(&self) -> bool {
+        let Some(extent) = self.as_extent() else {
+            return self.role.is_journal();
+        };
+        extent.heads().iter().any(|head| match head {
+            Some(head) => head.role != Role::Value,
+            // The head is still being written.
+            None => true,
+        })
+    }
+}

@@ -1,0 +1,118 @@
+//! Tracks whether an object's data is on the nodes, outside the pool, or both.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, AtomicU8, Ordering::Relaxed},
+};
+
+use infinicache_tiers::Backup;
+use infinicache_wire::NodeClass;
+use parking_lot::{Mutex, MutexGuard};
+
+/// The location of an object's data. The default is on the nodes only.
+///
+/// ```text
+/// on nodes ── back up ──▶ on nodes, and in the store ── park ──▶ in the store
+///                                     ▲─────────────── restore ──────┘
+/// ```
+///
+/// Parking, restoring and migrating replace the object with a new one of the same version.
+#[derive(Debug, Default)]
+pub struct Residence {
+    backup: Mutex<Option<Arc<Backup>>>,
+    is_parked: bool,
+    level: AtomicU8,
+    is_claimed_for_backup: AtomicBool,
+    is_read_for_backup: AtomicBool,
+    is_being_restored: AtomicBool,
+}
+
+/// A guard that clears a flag when it is dropped.
+pub struct FlagGuard<'a>(&'a AtomicBool);
+
+impl Drop for FlagGuard<'_> {
+    fn drop(&mut self) {
+        self.0.store(false, Relaxed);
+    }
+}
+
+impl Residence {
+    /// Returns the residence of an object without chunks. Only the head of an origin's object has
+    /// no `backup` either.
+    pub(crate) fn parked(backup: Option<Arc<Backup>>) -> Self {
+        Self {
+            backup: Mutex::new(backup),
+            is_parked: true,
+            ..Self::default()
+        }
+    }
+
+    /// Returns whether the object exists only outside the pool, and so has no chunks.
+    pub fn is_parked(&self) -> bool {
+        self.is_parked
+    }
+
+    /// Returns the [level](NodeClass::level) of the class that holds the chunks.
+    pub fn level(&self) -> u8 {
+        self.level.load(Relaxed)
+    }
+
+    pub(crate) fn set_class(&self, class: NodeClass) {
+        self.level.store(class.level(), Relaxed);
+    }
+
+    pub(crate) fn set_backup(&self, backup: Arc<Backup>) {
+        self.lock_backup().get_or_insert(backup);
+    }
+
+    /// Clears the withdrawn backup of an object on nodes, so that it can be backed up again.
+    pub(crate) fn clear_backup(&self) {
+        *self.lock_backup() = None;
+    }
+
+    /// Returns the backup that is recorded in the log or about to be.
+    pub fn backup(&self) -> Option<Arc<Backup>> {
+        self.lock_backup().clone()
+    }
+
+    /// Returns whether the value has a durable backup, and so survives the loss of its chunks.
+    pub fn is_backed_up(&self) -> bool {
+        self.backup().is_some_and(|it| it.is_durable())
+    }
+
+    /// Claims the exclusive right to back up the object. Returns `false` if it already has a copy
+    /// or is already claimed.
+    pub(crate) fn claim_backup(&self) -> bool {
+        let copy = self.lock_backup();
+        copy.is_none() && !self.is_claimed_for_backup.swap(true, Relaxed)
+    }
+
+    pub(crate) fn release_backup_claim(&self) {
+        self.is_claimed_for_backup.store(false, Relaxed);
+    }
+
+    pub fn begin_backup_read(&self) -> FlagGuard<'_> {
+        self.is_read_for_backup.store(true, Relaxed);
+        FlagGuard(&self.is_read_for_backup)
+    }
+
+    /// Returns whether a backup holds a reference to the object. The backup drops it when the
+    /// object is removed.
+    pub(crate) fn is_read_for_backup(&self) -> bool {
+        self.is_read_for_backup.load(Relaxed)
+    }
+
+    pub fn begin_restore(&self) -> FlagGuard<'_> {
+        self.is_being_restored.store(true, Relaxed);
+        FlagGuard(&self.is_being_restored)
+    }
+
+    /// Returns whether the value is being copied back to the nodes.
+    pub fn is_being_restored(&self) -> bool {
+        self.is_being_restored.load(Relaxed)
+    }
+
+    fn lock_backup(&self) -> MutexGuard<'_, Option<Arc<Backup>>> {
+        self.backup.lock()
+    }
+}

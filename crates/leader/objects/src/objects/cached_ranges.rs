@@ -1,0 +1,79 @@
+//! Says which bytes of an origin's object are cached, whether in pages or in written extents.
+
+use std::ops::Range;
+
+use super::Objects;
+use crate::object::{Object, OriginRecord, Slice};
+
+impl Objects {
+    /// Returns whether any of the object is on the nodes or in the backing store.
+    pub fn has_bytes(&self, origin: &OriginRecord) -> bool {
+        // From the end, because the first extents are evicted first.
+        let mut slices = origin.slices_from(0).iter().rev();
+        // The head is all that there is to store of an empty write.
+        origin.written.is_some() && origin.record.size == 0
+            || slices.any(|slice| self.has_extent(slice))
+            || origin.page_keys().any(|key| self.stored(&key).is_some())
+    }
+
+    /// Returns the parts of `range` that are neither in an extent nor in a page that `counts`.
+    pub fn gaps(
+        &self,
+        origin: &OriginRecord,
+        range: &Range<u64>,
+        counts: impl Fn(&Object) -> bool,
+    ) -> Vec<Range<u64>> {
+        let record = &origin.record;
+        let known = Vec::from_iter(origin.state().pages.range(record.pages_of(range)).copied());
+        let has_page = |index: &u64| {
+            self.stored(&origin.page_key(*index))
+                .is_some_and(|page| counts(&page))
+        };
+        let pages = known
+            .into_iter()
+            .filter(has_page)
+            .map(|index| record.page(index));
+        let extents = origin
+            .slices_from(range.start)
+            .iter()
+            .take_while(|slice| slice.range.start < range.end)
+            .filter(|slice| self.has_extent(slice))
+            .map(|slice| slice.range.clone());
+        let mut cached = Vec::from_iter(pages.chain(extents));
+        cached.sort_by_key(|part| part.start);
+        cached.push(range.end..range.end);
+        let mut gaps = Vec::new();
+        let mut offset = range.start;
+        for part in cached {
+            if offset < part.start {
+                gaps.push(offset..part.start);
+            }
+            offset = offset.max(part.end);
+        }
+        gaps
+    }
+
+    /// Returns whether all of `range` is on the nodes or in the backing store.
+    pub fn has_range(&self, origin: &OriginRecord, range: &Range<u64>) -> bool {
+        self.gaps(origin, range, |_| true).is_empty()
+    }
+
+    /// Returns the extents that another value can list to get `range` of `object`, or `None` unless
+    /// extents have all of those bytes.
+    pub fn shared_slices(&self, object: &Object, range: Range<u64>) -> Option<Vec<Slice>> {
+        let Some(origin) = object.origin_record() else {
+            let list = object.extents().filter(|list| list.is_composed())?;
+            return Some(list.slices(range, usize::MAX));
+        };
+        if !self.gaps(origin, &range, |_| false).is_empty() {
+            return None;
+        }
+        let slices = origin.slices_from(range.start).iter();
+        let within = slices.take_while(|slice| slice.range.start < range.end);
+        Some(within.map(|slice| slice.clip(&range)).collect())
+    }
+
+    fn has_extent(&self, slice: &Slice) -> bool {
+        self.stored(slice.extent.key()).is_some()
+    }
+}

@@ -1,0 +1,61 @@
+//! Stores and merges [listed values](crate::object::extent_list).
+
+use std::{slice, sync::Arc};
+
+use bytes::Bytes;
+use infinicache_engine::{Error, Upload};
+use infinicache_wire::{Attributes, WriteId};
+
+use super::{Objects, value_reader::ValueReader};
+use crate::object::{Content, Extent, ExtentList, ObjectRef};
+
+impl Objects {
+    /// Makes the commit of an open write store the object of `extent`.
+    pub fn write_as_extent(&self, write: WriteId, extent: &Arc<Extent>) -> Result<(), Error> {
+        let write = self.shared.writes.open().get(write).ok_or(Error::NoWrite)?;
+        write.state().content = Some(Content::Extent(Arc::downgrade(extent)));
+        Ok(())
+    }
+
+    /// Returns the upload whose commit makes `list` the value of `key`. Without a list, the value
+    /// is empty.
+    pub async fn upload_head(
+        &self,
+        key: &[u8],
+        list: Option<ExtentList>,
+        attributes: Option<&Attributes>,
+    ) -> Result<Upload<Self>, Error> {
+        let upload = self.upload(key, 0, false, Bytes::new()).await?;
+        let (write, content) = (upload.write(), list.map(Content::Listed));
+        self.shared.writes.set_content(write, content).await?;
+        self.shared
+            .writes
+            .set_attributes(write, 0, attributes)
+            .await?;
+        Ok(upload)
+    }
+
+    /// Returns the value of `key` as a single object, for a client that cannot read extents.
+    ///
+    /// Merging keeps the version, the attributes and the expiry.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the extents cannot be read or the result cannot be stored. The value is unchanged.
+    pub async fn merge_extents(&self, key: &Bytes) -> Result<Option<ObjectRef>, Error> {
+        let held = self.lock(slice::from_ref(key)).await;
+        let found = self.shared.metadata.peek(key);
+        let Some(ObjectRef(head)) = found.as_ref().filter(|it| it.0.extents().is_some()) else {
+            return Ok(found);
+        };
+        let Ok(reader) = ValueReader::new(self, head, 0..head.size()) else {
+            drop(held);
+            self.shared.holders.drop_incomplete(head);
+            let found = self.shared.metadata.peek(key);
+            return Ok(found.filter(|it| it.0.extents().is_none()));
+        };
+        let upload = held.upload(key, head.size(), false, reader.into_source());
+        held.commit_in_place(upload.await?, head).await?;
+        Ok(self.shared.metadata.peek(key))
+    }
+}

@@ -1,0 +1,121 @@
+//! Adopts the objects that a previous leader left on the members, and deletes the leftovers.
+
+use std::collections::BTreeMap;
+
+use infinicache_host::{clock, fail_point};
+use infinicache_membership::recovered_state::RecoveredObject;
+use infinicache_wire::{ChunkId, MemberId, Request, Version};
+
+use super::{
+    Objects, chunk_holders::ChunkHolders, flush::marker_key, recovered_internal::RecoveredInternal,
+};
+use crate::{
+    gc_queue::GcTask,
+    object::{ChunkReclaimer, Object},
+};
+
+impl Objects {
+    /// Starts a term after a takeover. `removed` is the newest version that previous leaders removed, if that is known.
+    ///
+    /// The `superseded` chunks are deleted ahead of any request that changes the versions that cover them.
+    pub fn begin_term(
+        &self,
+        epoch: u64,
+        removed: Option<Version>,
+        superseded: &[(MemberId, ChunkId)],
+    ) {
+        self.shared
+            .metadata
+            .catalog
+            .removals()
+            .begin(epoch, removed);
+        for &(member, chunk) in superseded {
+            if let Some(member) = self.shared.nodes.members().get(member) {
+                member.piggyback(Request::Delete { chunk, removed: 0 }, clock::now());
+            }
+        }
+    }
+
+    /// Inserts recovered objects into the catalog. Returns how many of them are missing chunks.
+    pub fn adopt(&self, recovered: Vec<RecoveredObject<MemberId>>) -> usize {
+        self.shared.holders.adopt(recovered)
+    }
+
+    /// Marks all chunks on `member` as lost.
+    pub fn lose_member(&self, member: MemberId) {
+        self.shared.holders.lose_member(member);
+    }
+
+    /// Frees the recovered values and chunks that no key needs.
+    pub fn free_leftovers(
+        &self,
+        obsolete: &[RecoveredObject<MemberId>],
+        orphans: Vec<(MemberId, ChunkId)>,
+    ) {
+        obsolete
+            .iter()
+            .for_each(|value| self.shared.holders.delete_obsolete(value));
+        for (member, chunk) in orphans {
+            self.shared.metadata.tombstones.add_orphan(chunk, member);
+            self.shared.reclaimer.push(GcTask::Free(chunk, member));
+        }
+    }
+}
+
+impl ChunkHolders {
+    /// Inserts recovered objects into the catalog. Returns how many of them are missing chunks.
+    pub(crate) fn adopt(&self, recovered: Vec<RecoveredObject<MemberId>>) -> usize {
+        let mut degraded = 0;
+        let members = self.members.all().into_iter();
+        let members: BTreeMap<_, _> = members.map(|member| (member.id, member)).collect();
+        let mut holders = Vec::new();
+        self.metadata.catalog.reserve(recovered.len());
+        let internal = RecoveredInternal::resume(&self.metadata, &recovered);
+        for recovered in recovered {
+            let role = self.metadata.classify(&recovered.key).role;
+            if !internal.is_needed(&recovered, role) {
+                self.delete_obsolete(&recovered);
+                continue;
+            }
+            let content = internal.content_of(&recovered);
+            let object = Object::from_recovered(recovered, role, self.reclaimer.clone())
+                .with_content(content);
+            object.claim_extents();
+            holders.clear();
+            object.each_holder(|index, id| holders.extend(members.get(&id).map(|it| (index, it))));
+            for (index, member) in &holders {
+                object.residence.set_class(member.class);
+                member.memory.allocate(object.footprint(*index));
+                member.memory.count_chunk(true);
+            }
+            self.metadata.catalog.insert(object.clone());
+            // A member may have started to drain before its chunks were known.
+            for (_, member) in &holders {
+                self.evacuate_if_draining(&object, member);
+            }
+            degraded += usize::from(object.is_degraded());
+            if object.is_degraded() || self.has_reduced_parity(&object) {
+                self.reclaimer.repair(object);
+            }
+        }
+        for flush in self.metadata.catalog.flushes() {
+            if let Some(marker) = self.metadata.catalog.peek(&marker_key(&flush)) {
+                flush.marker.get_or_init(|| marker);
+            }
+        }
+        degraded
+    }
+
+    /// Deletes the chunks of an obsolete value, and keeps a tombstone until that is durable.
+    fn delete_obsolete(&self, other: &RecoveredObject<MemberId>) {
+        let (write, data) = (other.write, other.geometry.code().data());
+        if !fail_point("leftovers_get_tombstones") {
+            self.deletes
+                .add_tombstone(&other.key, write, data, other.held_by());
+        }
+        for (index, member) in other.held_by() {
+            let chunk = ChunkId { write, index };
+            self.reclaimer.push(GcTask::Free(chunk, member));
+        }
+    }
+}

@@ -1,0 +1,455 @@
+//! Reserves space on members, and evicts values to free it.
+
+use std::{
+    cell::{Cell, LazyCell},
+    pin::pin,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use infinicache_engine::Error;
+use infinicache_host::clock;
+use infinicache_pool::Member;
+use infinicache_wire::{MemberId, footprint::MAX_KEY_LEN_ON_DISK};
+use parking_lot::Mutex;
+use tokio::time;
+use tracing::info;
+
+use super::{
+    delete::Deletes,
+    eviction::{Eviction, Evictor},
+};
+use crate::{
+    capacity::{
+        CapacityPlanner, InsufficientCapacity, Outlook, Share,
+        backup_requests::BackupRequests,
+        growth::Growth,
+        open_writes::{OpenWrite, OpenWriteState, ReserveMode},
+        pressure::Pressures,
+    },
+    keys::tenant::Prefix,
+    metadata::{
+        Metadata,
+        catalog::{
+            ring::recency::{Order, Scope},
+            shortfall::Shortfall,
+            victims::{EvictionClass, Wanted},
+        },
+        quotas::Quota,
+    },
+    object::Object,
+    role::Role,
+};
+
+/// How long a write waits for space that is being freed, or that is temporarily not evictable.
+const CAPACITY_DEADLINE: Duration = Duration::from_secs(1);
+
+/// The initial backoff before a write checks again for evictable values. It doubles each time.
+const FIRST_CAPACITY_PAUSE: Duration = Duration::from_millis(5);
+
+/// The maximum number of values with an overdue backup that one write passes over.
+///
+/// If their backup cannot be awaited they are evicted last, because other values can be parked. The
+/// limit matters while the store is down, when all backups are overdue.
+const MAX_SPARED: usize = 256;
+
+/// The number and total size of the coldest values to back up when a write waits for a backup, so
+/// that the next writes need not wait.
+const BACKUP_AHEAD: (usize, u64) = (256, 32 << 20);
+
+/// A member counts as full while less than this percentage of it is free.
+const FULL_BELOW_PERCENT: u64 = 10;
+
+/// Reserves space on members, evicting values if necessary.
+pub(crate) struct Reservations {
+    planner: CapacityPlanner,
+    pub(crate) pressures: Arc<Pressures>,
+    pub(crate) backups: Arc<BackupRequests>,
+    growth: Arc<Growth>,
+    last_eviction: Mutex<Option<Instant>>,
+    metadata: Arc<Metadata>,
+    deletes: Deletes,
+}
+
+impl Reservations {
+    pub(super) fn new(metadata: Arc<Metadata>, deletes: Deletes, growth: Arc<Growth>) -> Self {
+        Self {
+            growth,
+            last_eviction: Mutex::default(),
+            planner: CapacityPlanner::default(),
+            pressures: Arc::default(),
+            backups: Arc::default(),
+            metadata,
+            deletes,
+        }
+    }
+
+    fn eviction(&self) -> Eviction<'_> {
+        Eviction {
+            metadata: &self.metadata,
+            deletes: &self.deletes,
+            backups: &self.backups,
+            retention: self.metadata.catalog.retention(),
+        }
+    }
+
+    /// Reserves `bytes` on each member if all have that much free. Returns whether it did.
+    pub(crate) fn reserve_unused(&self, members: &[Arc<Member>], bytes: u64) -> bool {
+        self.planner.reserve_unused(members, bytes)
+    }
+
+    /// See [`CapacityPlanner::reserve_leaving`].
+    pub(super) fn reserve_leaving<'a>(
+        &self,
+        shares: &'a [Share],
+        headroom: impl Fn(&Share) -> u64,
+    ) -> Result<(), &'a Share> {
+        self.planner.reserve_leaving(shares, headroom)
+    }
+
+    /// Returns the time since a value was last evicted or parked for lack of space.
+    pub(crate) fn since_last_eviction(&self) -> Option<Duration> {
+        let last = self.last_eviction.lock();
+        let last = *last;
+        last.map(|at| clock::now() - at)
+    }
+
+    /// Reserves each share, evicting if necessary.
+    ///
+    /// # Errors
+    ///
+    /// [`InsufficientCapacity`], which may be temporary. This function does not wait.
+    pub(super) fn reserve_shares(
+        &self,
+        shares: &[Share],
+        by: Evictor<'_>,
+        mut evicted: impl FnMut(&Object),
+    ) -> Result<(), InsufficientCapacity> {
+        if !shares.iter().all(Share::is_free) {
+            // The extents of removed values go before any value does.
+            let unused = self.metadata.take_unused_extents();
+            unused
+                .iter()
+                .for_each(|key| self.deletes.delete_unused(key));
+        }
+        let eviction = LazyCell::new(|| self.eviction());
+        let (mut is_backing_up, mut has_evicted) = (false, false);
+        let evict = |victim: Arc<Object>| {
+            if eviction.evict(&victim, by) {
+                has_evicted |= Some(victim.key()) != by.key;
+                evicted(&victim);
+            } else {
+                is_backing_up = true;
+            }
+        };
+        let (spared, full) = (Cell::new(0), LazyCell::new(|| self.full_members()));
+        let eviction_class = |object: &Arc<Object>| match eviction.class_for_space(object, by) {
+            EvictionClass::Now
+                if spared.get() < MAX_SPARED
+                    && self.metadata.backup_lag(object).is_some()
+                    && !eviction.can_await_backup(object) =>
+            {
+                spared.update(|it| it + 1);
+                EvictionClass::Last
+            }
+            class => defer_unless_full(class, object, &full),
+        };
+        let catalog = &self.metadata.catalog;
+        let taken = self
+            .planner
+            .reserve(catalog, shares, by.order(), eviction_class, evict);
+        if has_evicted {
+            let mut last = self.last_eviction.lock();
+            *last = Some(clock::now());
+        }
+        if is_backing_up {
+            self.back_up_coldest(Scope::Level(shares[0].member.class.level()));
+        }
+        taken.map_err(|mut insufficient| {
+            insufficient.is_harmless = by.has_other_copy;
+            if is_backing_up {
+                insufficient.outlook = Outlook::BeingBackedUp;
+            }
+            if let Some(own) = by.key.filter(|_| !by.blind).and_then(|it| catalog.peek(it)) {
+                insufficient.previous = own.bytes_on(insufficient.member.id);
+            }
+            insufficient
+        })
+    }
+
+    /// Counts the first `bytes` of a write toward the [quotas](crate::metadata::quotas) of its key,
+    /// and evicts values from any quota that is then exceeded. The inner error says whether
+    /// waiting can help if too few were evictable.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::OutOfMemory`] if the value is larger than a quota.
+    pub(super) fn count_for_quotas(
+        &self,
+        write: &OpenWrite,
+        state: &mut OpenWriteState,
+        bytes: u64,
+    ) -> Result<Result<(), Outlook>, Error> {
+        let key = &write.key;
+        let counts = !write.role.is_internal()
+            || write.role == Role::Page
+            || write
+                .part
+                .as_ref()
+                .is_some_and(|part| part.upload.role() != Role::Segment);
+        for quota in self
+            .metadata
+            .quotas
+            .of(key)
+            .filter(|_| counts && !write.migrates)
+        {
+            quota.check_size(write.size.unwrap_or(bytes))?;
+            let upload = write.upload(state);
+            let incoming = &mut state.incoming;
+            let known = incoming.iter().position(|it| it.counts_for(&quota));
+            let counted = match known {
+                Some(index) => &mut incoming[index],
+                None => incoming.push_mut(quota.begin()),
+            };
+            let added = counted.grow_to(bytes);
+            let by = Evictor {
+                upload: upload.as_deref(),
+                capacity: quota.max_bytes.unwrap_or(u64::MAX),
+                has_other_copy: write.role == Role::Page
+                    || write.reserve_mode == ReserveMode::Sparing,
+                ..Evictor::of(key)
+            };
+            let replaced = write.part.as_ref().map_or(key, |it| &it.key);
+            let never_evicts = self
+                .metadata
+                .catalog
+                .retention()
+                .never
+                .contains(&quota.prefix);
+            if never_evicts && !self.metadata.may_keep(quota.incoming()) {
+                let text = "values with evict=never would not fit after the loss of nodes";
+                return Err(Error::OutOfMemory(text.into()));
+            }
+            // A write that adds nothing, such as the head of a part, must not evict for others.
+            if added > 0
+                && let Err(outlook) = self.keep_within(&quota, replaced, by)
+            {
+                // Otherwise other writes would evict for this one while it waits, without its limits.
+                counted.shrink_by(added);
+                return if never_evicts {
+                    Err(quota.used_up())
+                } else {
+                    Ok(Err(outlook))
+                };
+            }
+        }
+        Ok(Ok(()))
+    }
+
+    /// Evicts values until the stored and incoming bytes fit within `quota`, once the value of `key`
+    /// is replaced.
+    fn keep_within(&self, quota: &Quota, key: &[u8], by: Evictor<'_>) -> Result<(), Outlook> {
+        let catalog = &self.metadata.catalog;
+        loop {
+            let replaced = catalog.peek(key).filter(|it| !it.residence.is_parked());
+            let replaced = replaced.map_or(0, |object| object.quota_bytes());
+            let stored = catalog.tally(&quota.prefix).bytes;
+            let stored = stored.saturating_sub(replaced);
+            if stored.saturating_add(quota.incoming()) <= quota.max_bytes.unwrap_or(u64::MAX) {
+                return Ok(());
+            }
+            self.evict_next(&quota.prefix, by)?;
+        }
+    }
+
+    /// Evicts one value from each quota that is exceeded because it is new or was lowered. Returns
+    /// whether anything was evicted.
+    pub(crate) fn evict_over_quota(&self) -> bool {
+        let mut has_evicted = false;
+        for quota in self.metadata.quotas.bounded() {
+            has_evicted |= self.is_exceeded(&quota)
+                && self.evict_next(&quota.prefix, Evictor::default()).is_ok();
+        }
+        has_evicted
+    }
+
+    /// Evicts other values until the quotas of `key` hold, after it has got bytes that they did not
+    /// count.
+    pub(crate) fn enforce_quotas(&self, key: &[u8]) {
+        for quota in self.metadata.quotas.of(key) {
+            while self.is_exceeded(&quota)
+                && self.evict_next(&quota.prefix, Evictor::of(key)).is_ok()
+            {}
+        }
+    }
+
+    /// Evicts `object` out of turn, unless it must stay or needs a backup first. Returns whether it did.
+    pub(crate) fn evict(&self, object: &Arc<Object>) -> bool {
+        let eviction = self.eviction();
+        eviction.may_evict_held(object) && eviction.evict(object, Evictor::default())
+    }
+
+    pub(super) fn is_exceeded(&self, quota: &Quota) -> bool {
+        let bytes = self.metadata.catalog.tally(&quota.prefix).bytes;
+        quota.max_bytes.is_some_and(|most| bytes > most)
+    }
+
+    /// Evicts the least recently used value with `prefix`.
+    fn evict_next(&self, prefix: &Prefix, by: Evictor<'_>) -> Result<(), Outlook> {
+        let (scope, mut victim) = (Scope::Prefix(prefix), None);
+        self.metadata
+            .catalog
+            .visit_coldest(scope, by.order(), |object| {
+                let class = object
+                    .counts_for_quotas()
+                    .then(|| self.eviction().class_with_lists(object, by));
+                if matches!(class, Some(EvictionClass::Now | EvictionClass::Last)) {
+                    victim = Some(object.clone());
+                }
+                victim.is_none()
+            });
+        if self
+            .eviction()
+            .evict(&victim.ok_or(Outlook::Uncertain)?, by)
+        {
+            return Ok(());
+        }
+        self.back_up_coldest(scope);
+        Err(Outlook::BeingBackedUp)
+    }
+
+    /// Requests backups of the values that are evicted next.
+    fn back_up_coldest(&self, scope: Scope<'_>) {
+        let (mut values, mut bytes) = BACKUP_AHEAD;
+        self.metadata
+            .catalog
+            .visit_coldest(scope, Order::default(), |object| {
+                if self.eviction().can_await_backup(object) {
+                    self.backups.request(object);
+                }
+                (values, bytes) = (values - 1, bytes.saturating_sub(object.quota_bytes()));
+                values > 0 && bytes > 0
+            });
+    }
+
+    fn full_members(&self) -> Vec<MemberId> {
+        let members = self.deletes.quorum.members.all().into_iter();
+        let is_full =
+            |it: &Arc<Member>| it.memory.free() < it.memory.planned() / 100 * FULL_BELOW_PERCENT;
+        members.filter(is_full).map(|it| it.id).collect()
+    }
+
+    /// Returns the coldest values that would free `bytes` on `member` and can be demoted.
+    pub(crate) fn coldest(&self, member: &Member, bytes: u64) -> Option<Vec<Arc<Object>>> {
+        let short = Shortfall::new([(member.id, bytes)]);
+        let wanted = Wanted {
+            level: member.class.level(),
+            order: Order::Move,
+            now: short.clone(),
+            in_all: short,
+            at_best: Shortfall::default(),
+        };
+        let full = self.full_members();
+        let eviction_class = |object: &Arc<Object>| match object.key().len() {
+            ..=MAX_KEY_LEN_ON_DISK => {
+                defer_unless_full(self.eviction().class_for_demotion(object), object, &full)
+            }
+            _ => EvictionClass::Never,
+        };
+        self.metadata.catalog.victims(&wanted, eviction_class).ok()
+    }
+
+    /// Reserves space for chunks of an existing object, evicting others if necessary.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::OutOfMemory`] if there is no space. Nothing is reserved in that case.
+    pub(crate) async fn reserve_for_object(
+        &self,
+        object: &Object,
+        shares: &[Share],
+    ) -> Result<(), Error> {
+        let by = Evictor {
+            has_other_copy: object.has_other_copy(),
+            ..Evictor::of(object.key())
+        };
+        let attempt = || Ok(self.reserve_shares(shares, by, |_| ()));
+        self.until_capacity(attempt).await
+    }
+
+    /// Retries `attempt` until it succeeds, or no space is expected soon.
+    ///
+    /// It waits for space that is being freed rather than evict more. Space that is not freed by
+    /// the deadline counts as pinned. Read leases on deleted values are revoked only if nothing
+    /// else can be evicted.
+    pub(super) async fn until_capacity<T>(
+        &self,
+        attempt: impl Fn() -> Result<Result<T, InsufficientCapacity>, Error>,
+    ) -> Result<T, Error> {
+        let mut began = clock::now();
+        let mut deadline = began + CAPACITY_DEADLINE;
+        let mut pause = FIRST_CAPACITY_PAUSE;
+        loop {
+            let insufficient = match attempt()? {
+                Ok(done) => return Ok(done),
+                Err(insufficient) => insufficient,
+            };
+            let is_late = clock::now() >= deadline;
+            match insufficient.outlook {
+                Outlook::Growing => {
+                    let (member, bytes) = (&insufficient.member, insufficient.needed);
+                    Box::pin(self.growth.wait_for_space(member, bytes)).await;
+                    began = clock::now();
+                    deadline = began + CAPACITY_DEADLINE;
+                }
+                Outlook::BeingBackedUp => {
+                    self.backups.wait(began).await;
+                    deadline = clock::now() + CAPACITY_DEADLINE;
+                }
+                Outlook::BeingFreed => {
+                    let member = &insufficient.member;
+                    let mut freed = pin!(member.memory.freed());
+                    freed.as_mut().enable();
+                    // The space may have been freed just before the notification was enabled.
+                    match attempt()? {
+                        Ok(done) => return Ok(done),
+                        Err(again) if !again.is_being_freed_on(member) => continue,
+                        Err(_) => {}
+                    }
+                    let _claim = member.memory.claim(insufficient.missing_bytes());
+                    if time::timeout_at(deadline.into(), freed).await.is_err() {
+                        member.memory.count_as_pinned();
+                    }
+                }
+                _ if self.metadata.read_leases.revoke_deleted() => {}
+                Outlook::Uncertain if !is_late => {
+                    // Cancelling migrations does not help a write that only exceeds a quota.
+                    if insufficient.missing_bytes() > 0 {
+                        self.pressures
+                            .of(insufficient.member.class)
+                            .blocked
+                            .notify_waiters();
+                    }
+                    time::sleep(pause).await;
+                    pause *= 2;
+                }
+                Outlook::Uncertain | Outlook::None => {
+                    if !insufficient.is_harmless {
+                        info!(%insufficient, outlook = ?insufficient.outlook, "not enough space for a value");
+                    }
+                    return Err(Error::OutOfMemory(insufficient.to_string()));
+                }
+            }
+        }
+    }
+}
+
+/// Demotes `class` from `Now` to `IfNeeded`, unless `object` is on one of the `full` members.
+fn defer_unless_full(class: EvictionClass, object: &Object, full: &[MemberId]) -> EvictionClass {
+    let mut is_crowded = false;
+    object.each_holder(|_, member| is_crowded |= full.contains(&member));
+    match class {
+        EvictionClass::Now if !is_crowded => EvictionClass::IfNeeded,
+        class => class,
+    }
+}

@@ -1,0 +1,163 @@
+//! The steps of a write, for callers that need more than [`Pool`] offers.
+
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+use bytes::Bytes;
+use infinicache_engine::{CommitOutcome, Error, Source, Upload, WriteOptions};
+use infinicache_host::{boxed, fail_point, stall_point};
+use infinicache_wire::{Attributes, MemberId, WriteId, control::Opened};
+
+use super::{Objects, open::Migration};
+use crate::{
+    capacity::open_writes::{OpenWrite, PartWrite, ReserveMode},
+    object::{Content, Object},
+};
+
+impl Objects {
+    /// Checks that clients may write a stored key.
+    ///
+    /// Keys of a job that has ended are read-only. So are keys with an origin, because after an eviction readers would
+    /// get the origin's older value again.
+    pub fn check_writable(&self, key: &[u8]) -> Result<(), Error> {
+        let policies = &self.shared.metadata.policies;
+        if self.has_ended(key) {
+            return Err(Error::Refused("the job of this key has ended".into()));
+        }
+        if policies.has_origin(key) {
+            return Err(belongs_to_origin());
+        }
+        Ok(())
+    }
+
+    /// Returns whether a stored key belongs to a job whose `until` time has passed.
+    pub fn has_ended(&self, key: &[u8]) -> bool {
+        self.shared.metadata.policies.has_ended(key, || self.now())
+    }
+
+    /// Returns the pool's time as a `SystemTime`, which policies use.
+    pub fn now(&self) -> SystemTime {
+        UNIX_EPOCH + Duration::from_millis(self.now_ms())
+    }
+
+    /// Waits for the log and for the holders of leases, before a change to the locked `key`.
+    pub async fn admit_change(&self, key: &[u8]) -> Result<(), Error> {
+        self.shared.metadata.admit_change(key).await
+    }
+
+    /// Checks that a value of `size` bytes is allowed.
+    pub fn check_length(&self, size: u64) -> Result<(), Error> {
+        self.shared.writes.check_length(size)
+    }
+
+    /// Like [`Self::check_length`], for a value that is composed of parts.
+    pub fn check_composed_length(&self, size: u64) -> Result<(), Error> {
+        self.shared.writes.check_composed_length(size)
+    }
+
+    /// Returns whether every memory node can take a head without evicting a recently used only copy.
+    pub fn has_room_for_heads(&self) -> bool {
+        self.shared.writes.has_room_for_heads()
+    }
+
+    /// Opens a write, on the members in `proposal` if they are suitable. A `blind` write may evict
+    /// the previous value of its key if there is no space for both. With `part`, `key` is its extent's.
+    pub async fn open_write(
+        &self,
+        key: Bytes,
+        size: Option<u64>,
+        blind: bool,
+        room_for: ReserveMode,
+        proposal: &[MemberId],
+        part: Option<PartWrite>,
+    ) -> Result<Opened, Error> {
+        self.shared
+            .writes
+            .open_on(key, size, blind, room_for, proposal, part)
+            .await
+    }
+
+    /// Returns an open write. Its bytes count toward its quotas for as long as the result exists.
+    pub fn find_write(&self, write: WriteId) -> Option<Arc<OpenWrite>> {
+        self.shared.writes.open().get(write)
+    }
+
+    /// Makes an empty write the head of `content`, and reserves space for its label.
+    pub async fn set_content(&self, id: WriteId, content: Option<Content>) -> Result<(), Error> {
+        self.shared.writes.set_content(id, content).await
+    }
+
+    /// Makes the commit of a write of `size` bytes store `attributes`, and reserves space for them.
+    pub async fn set_attributes(
+        &self,
+        id: WriteId,
+        size: u64,
+        attributes: Option<&Attributes>,
+    ) -> Result<(), Error> {
+        self.shared
+            .writes
+            .set_attributes(id, size, attributes)
+            .await
+    }
+
+    /// Like [`Self::upload`], for bytes that come from no client.
+    pub async fn store(
+        &self,
+        key: &[u8],
+        size: u64,
+        mut source: impl Source,
+    ) -> Result<Upload<Self>, Error> {
+        self.upload_from(key, size, false, &mut source).await
+    }
+
+    /// Returns a handle without locks, whose writes rewrite existing values as `migration` says.
+    pub fn for_migration(&self, migration: Migration) -> Self {
+        Self {
+            migration: Some(migration),
+            ..self.without_locks()
+        }
+    }
+
+    /// Commits a copy of `object` under the same version. Returns whether `object` was still current.
+    #[boxed]
+    pub async fn commit_in_place(
+        &self,
+        upload: Upload<Self>,
+        object: &Object,
+    ) -> Result<bool, Error> {
+        let write = self.shared.writes.open().get(upload.write());
+        write.ok_or(Error::NoWrite)?.state().keeps_version = true;
+        self.shared
+            .writes
+            .set_attributes(upload.write(), upload.size(), object.attributes())
+            .await?;
+        stall_point("commit_restored").await;
+        let replaces = Some(object.version()).filter(|_| !fail_point("restore_if_current"));
+        // Lock across all commit attempts. After a delete between two, the first could be recovered.
+        let held = self.lock(&[Bytes::copy_from_slice(object.key())]).await;
+        // A head and the value that it was copied to share a version. The empty head must not replace
+        // that value.
+        let current = self.shared.metadata.peek(object.key());
+        if object.is_head() && !current.is_some_and(|it| it.0.is_head()) {
+            return Ok(false);
+        }
+        let options = WriteOptions {
+            replaces,
+            ..WriteOptions::default()
+        };
+        let outcome = upload.through(held).commit(&options).await?;
+        Ok(matches!(outcome, CommitOutcome::Stored { .. }))
+    }
+
+    /// Returns whether moving `bytes` costs the leader more than handing the transfer to a worker does: above 1 MiB.
+    pub fn is_bulk(&self, bytes: u64) -> bool {
+        bytes > self.shared.metadata.policies.page_bytes() / 8
+    }
+}
+
+/// Returns the error for a write of a key that has an origin.
+pub fn belongs_to_origin() -> Error {
+    Error::Refused("the key belongs to an origin: change it there, then DEL it".into())
+}

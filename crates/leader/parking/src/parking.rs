@@ -1,0 +1,107 @@
+//! The state that the tasks share.
+
+use std::{sync::Arc, time::Duration};
+
+use infinicache_objects::{BackupRequests, Channels, KeyPolicies, Objects, Pressures};
+use infinicache_pages::Pages;
+use infinicache_pool::Nodes;
+use infinicache_tiers::{StoreUsage, TierMetrics};
+use infinicache_transfers::{Pace, Rate, Transfers};
+use infinicache_wire::cache_report::StoreReport;
+use prometheus_client::registry::Registry;
+
+use crate::{metrics::TieringMetrics, restores::Restores};
+
+/// The cache as parking sees it. Clones share the same state.
+#[derive(Clone)]
+pub struct Parking {
+    pub(crate) objects: Objects,
+    pub(crate) shared: Arc<ParkingState>,
+}
+
+pub(crate) struct ParkingState {
+    pub(crate) nodes: Nodes,
+    pub(crate) transfers: Transfers,
+    pub(crate) policies: Arc<KeyPolicies>,
+    pub(crate) pressures: Arc<Pressures>,
+    pub(crate) backups: Arc<BackupRequests>,
+    pub(crate) pace: Arc<Pace>,
+    pub(crate) pages: Pages,
+    pub(crate) restores: Restores,
+    pub(crate) metrics: TieringMetrics,
+}
+
+/// The limits and the timing of backups and demotion.
+#[derive(Clone, Copy, Debug)]
+pub struct ParkingOptions {
+    /// The idle time after which a value is kept only in the store.
+    pub park_after: Duration,
+    /// The most that the store may hold.
+    pub store_limits: StoreUsage,
+    /// The maximum rate of backups.
+    pub store_rate: Rate,
+    /// How long a write waits for cold values to move to the next class.
+    pub demotion_wait: Duration,
+    /// How long a write waits for the backups of the values that it displaces.
+    pub backup_wait: Duration,
+}
+
+impl Parking {
+    /// Creates the state. Nothing runs until [`Self::spawn`] is called. `requests` counts the requests to the store.
+    pub fn new(
+        objects: Objects,
+        nodes: Nodes,
+        transfers: Transfers,
+        channels: &Channels,
+        pace: Arc<Pace>,
+        pages: Pages,
+        requests: TierMetrics,
+    ) -> Self {
+        let shared = ParkingState {
+            nodes,
+            transfers,
+            policies: objects.settings().policies.clone(),
+            pressures: channels.pressures.clone(),
+            backups: channels.backups.clone(),
+            pace,
+            pages,
+            restores: Restores::default(),
+            metrics: TieringMetrics::new(requests),
+        };
+        Self {
+            objects,
+            shared: Arc::new(shared),
+        }
+    }
+
+    /// Returns the status of the backing store, if there is one.
+    pub fn report(&self) -> Option<StoreReport> {
+        let metrics = &self.shared.metrics;
+        self.objects.settings().log.as_ref().map(|_| StoreReport {
+            objects: metrics.backed_up.get(),
+            bytes: metrics.backed_up_bytes.get(),
+            lag_seconds: metrics.backup_lag.get(),
+            failure: metrics.requests.store_failure(),
+        })
+    }
+
+    /// Adds the metrics of the store and of the classes to `registry`.
+    pub fn register_metrics(&self, registry: &mut Registry) {
+        self.shared.metrics.register(registry);
+    }
+
+    /// Updates the gauges among those metrics.
+    pub fn refresh_metrics(&self) {
+        let metrics = &self.shared.metrics;
+        let is_full = self
+            .objects
+            .settings()
+            .log
+            .as_ref()
+            .is_some_and(|log| log.is_full());
+        metrics.store_full.set(is_full.into());
+        metrics
+            .store_failing
+            .set(metrics.requests.store_failure().is_some().into());
+    }
+}

@@ -1,0 +1,335 @@
+//! Turns a key into an object that a client may see, and reads its bytes from whichever tier has them.
+
+use std::{
+    ops::Range,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt};
+use infinicache_engine::{Error, ReadError};
+use infinicache_host::boxed;
+use infinicache_objects::{FlushScope, ObjectReader, ObjectRef, Objects, OriginRecord};
+use infinicache_pages::{Chunks, PageError};
+use infinicache_wire::pages::Offsets;
+
+use crate::{
+    download, fill, heads,
+    origin_pages::{OriginPages, missing_bytes},
+    origin_source::{OriginSource, busy_keys::Change},
+    read_through::ReadThrough,
+    revalidation::{self, Freshness},
+};
+
+impl ReadThrough {
+    /// Fills a miss of a stored key from its origin, and revalidates what was `found` of that origin if that is due.
+    /// The caller will read `offsets`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the origin does not respond.
+    pub async fn resolve(
+        &self,
+        caller: &Objects,
+        key: &[u8],
+        found: Option<ObjectRef>,
+        offsets: Offsets,
+    ) -> Result<Option<ObjectRef>, Error> {
+        if found
+            .as_ref()
+            .is_some_and(|found| found.0.origin_record().is_none())
+        {
+            return Ok(found);
+        }
+        let found = found.filter(|found| fill::is_usable(self, found));
+        let Some((source, _)) = self.shared.sources.of(key) else {
+            return Ok(found);
+        };
+        let freshness = Freshness::of(&source);
+        if found
+            .as_ref()
+            .is_some_and(|found| revalidation::is_recent(found, freshness))
+        {
+            return Ok(found);
+        }
+        self.with(caller.clone())
+            .ask_origin(&source, key, found, offsets, freshness)
+            .await
+    }
+
+    #[boxed]
+    async fn ask_origin(
+        &self,
+        source: &OriginSource,
+        key: &[u8],
+        found: Option<ObjectRef>,
+        offsets: Offsets,
+        freshness: Freshness,
+    ) -> Result<Option<ObjectRef>, Error> {
+        if let Some(found) = found
+            && revalidation::confirm(self, source, &found, freshness).await
+        {
+            return Ok(Some(found));
+        }
+        self.shared
+            .fills
+            .read_through(self, source, key, offsets, freshness)
+            .await
+    }
+
+    /// Asks the origin of a stored key whether the cached version is current, and expires it if not. Also forgets a
+    /// remembered miss.
+    pub async fn revalidate(&self, caller: &Objects, key: &Bytes) -> Result<(), PageError> {
+        self.shared.fills.forget_miss(key);
+        revalidation::revalidate(&self.with(caller.clone()), key).await
+    }
+
+    /// Prevents the fills that have begun within `scope` from being stored.
+    pub async fn revoke_fills(&self, caller: &Objects, scope: &FlushScope) {
+        self.shared
+            .fills
+            .revoke_all(caller, |key| scope.contains(key))
+            .await;
+    }
+
+    /// Forgets what is known about a key at its origin, apart from its value. The caller must
+    /// delete that next.
+    pub fn invalidate(&self, key: &[u8]) {
+        self.shared.fills.revoke(key);
+        if let Some((source, name)) = self.shared.sources.of(key) {
+            source.record_change(name, Change::Invalidated);
+            source.invalidate_listings(name);
+        }
+    }
+
+    /// Starts reading a range of a value from the nodes, falling back to its external copy. The
+    /// result has the same meaning as for [`Objects::read`].
+    pub async fn read(
+        &self,
+        caller: &Objects,
+        found: &ObjectRef,
+        range: Range<u64>,
+    ) -> Result<Option<ObjectReader>, ReadError> {
+        let ObjectRef(object) = found;
+        if object.origin_record().is_some() || object.residence.is_parked() {
+            return self.read_pages(caller, found, range).await;
+        }
+        let read = caller.read(found, range.clone()).await;
+        if matches!(read, Ok(Some(_))) || !object.residence.is_backed_up() {
+            return read;
+        }
+        self.read_pages(caller, found, range).await
+    }
+
+    #[boxed]
+    async fn read_pages(
+        &self,
+        caller: &Objects,
+        found: &ObjectRef,
+        range: Range<u64>,
+    ) -> Result<Option<ObjectReader>, ReadError> {
+        let length = range.end - range.start;
+        let chunks = match found.0.origin_record() {
+            Some(record) => {
+                self.count_read(record, &range);
+                if let Some(page) = self.only_page(record)
+                    && let Ok(Some(reader)) = caller.read(&page, range.clone()).await
+                {
+                    return Ok(Some(reader));
+                }
+                Some(self.read_origin(record, range, false))
+            }
+            None => self.shared.parking.read_backup(&found.0, range),
+        };
+        // A full store may have just dropped the backup of a value on nodes.
+        let Some(chunks) = chunks else {
+            return Ok(None);
+        };
+        match self.objects.read_chunks(chunks, length).await {
+            Ok(reader) => Ok(Some(reader)),
+            Err(error @ PageError::Changed) => Err(ReadError::Replaced(error.into())),
+            Err(error) => Err(ReadError::Final(error.into())),
+        }
+    }
+
+    /// Starts to read `range` of an origin's object. With `bypass`, the nodes are not used.
+    pub async fn read_record(
+        &self,
+        record: &Arc<OriginRecord>,
+        range: Range<u64>,
+        bypass: bool,
+    ) -> Result<ObjectReader, PageError> {
+        let length = range.end - range.start;
+        self.objects
+            .read_chunks(self.read_origin(record, range, bypass), length)
+            .await
+    }
+
+    /// Starts to read `range` of a parked value.
+    pub async fn read_parked(
+        &self,
+        found: &ObjectRef,
+        range: Range<u64>,
+    ) -> Result<ObjectReader, PageError> {
+        let length = range.end - range.start;
+        let chunks = self.shared.parking.read_backup(&found.0, range);
+        self.objects
+            .read_chunks(chunks.ok_or(PageError::Changed)?, length)
+            .await
+    }
+
+    /// Returns `range` of an origin's object. With `bypass`, the nodes are not used.
+    fn read_origin(&self, record: &Arc<OriginRecord>, range: Range<u64>, bypass: bool) -> Chunks {
+        let directory = OriginPages {
+            cache: self.without_locks(),
+
+            record: record.clone(),
+            bypass,
+            has_started_pass: false.into(),
+        };
+        // Fail before the first byte if the read is certain to fail later.
+        let is_doomed = !download::is_repeatable(record) && missing_bytes(self, record, &range) > 0;
+        let chunks = if is_doomed {
+            futures_util::stream::iter([Err(PageError::Changed)]).boxed()
+        } else {
+            self.shared.pages.read(Arc::new(directory), range)
+        };
+        let (cache, record) = (self.without_locks(), record.clone());
+        let on_error = move |error: &PageError| {
+            if *error == PageError::Changed {
+                heads::remove_changed(&cache, &record);
+            }
+        };
+        chunks.inspect_err(on_error).boxed()
+    }
+
+    /// Returns an object on the nodes with the bytes of `found`, for a client that cannot read
+    /// pages. It is the key's current value if `found` had to be restored.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Unreachable`] if that takes too long, [`Error::OutOfMemory`] if it does not fit.
+    pub async fn on_nodes(&self, found: ObjectRef) -> Result<Option<ObjectRef>, Error> {
+        let Some(record) = found.0.origin_record().cloned() else {
+            return self.shared.parking.restore(found).await;
+        };
+        if found.size() == 0 {
+            return Ok(Some(found));
+        }
+        let bytes = self.read_origin(&record, 0..found.size(), false);
+        let records = self.shared.records.clone();
+        // The copy has taken the place of the pages.
+        let retire =
+            move || records.retire_if(&record.key, |current| Arc::ptr_eq(current, &record));
+        self.shared
+            .parking
+            .replace_on_nodes(&found, bytes, Box::new(retire))
+            .await
+    }
+}
+
+/// The number of pages of one report that count as used. A holder knows no more locations.
+const MAX_REPORTED_PAGES: usize = 128;
+
+impl ReadThrough {
+    /// Returns `range` of a small object of an origin if it is in the hot cache, and counts the read.
+    pub fn cached_bytes(&self, record: &OriginRecord, range: Range<u64>) -> Option<Bytes> {
+        if !self.objects.is_small(record.record.size) || !self.is_hit(record, &range) {
+            return None;
+        }
+        let bytes = self.objects.cached_bytes(&self.only_page(record)?, range)?;
+        self.shared.metrics.read(bytes.len() as u64, 0);
+        Some(bytes)
+    }
+
+    /// Counts hits of `range` of a stored key, and marks its bytes as used.
+    pub fn count_leased_reads(&self, key: &[u8], range: &Range<u64>, count: u64) {
+        let found = self.objects.find(key);
+        self.shared.traffic.add_leased_reads(count);
+        if range.is_empty() {
+            return;
+        }
+        let bytes = (range.end - range.start).saturating_mul(count);
+        if let Some(counters) = self.shared.collections.of(key) {
+            counters.add_hits(count, bytes);
+        }
+        if let Some(origin) = found.as_ref().and_then(|it| it.0.origin_record()) {
+            self.shared.metrics.add_hits(count, bytes);
+            let range = range.start..range.end.min(origin.record.size);
+            for index in origin.record.pages_of(&range).take(MAX_REPORTED_PAGES) {
+                self.objects.find(&origin.page_key(index));
+            }
+            let slices = origin
+                .slices_from(range.start)
+                .iter()
+                .take(MAX_REPORTED_PAGES);
+            for slice in slices.take_while(|slice| slice.range.start < range.end) {
+                self.objects.find(slice.extent.key());
+            }
+        }
+    }
+
+    /// Returns the page or extent on the nodes that is all of an object of one page. Counts an access.
+    pub fn only_page(&self, record: &OriginRecord) -> Option<ObjectRef> {
+        let size = record.record.size;
+        let stored = (record.record.pages() == 1).then(|| self.find_at(record, 0))??;
+        let is_whole = stored.range.end == size && stored.extent.size() == size;
+        (is_whole && !stored.extent.0.residence.is_parked()).then_some(stored.extent)
+    }
+
+    /// Returns whether `range` of an origin's object was cached before the lookup that found it.
+    pub fn is_hit(&self, record: &OriginRecord, range: &Range<u64>) -> bool {
+        record.uncounted.load(Relaxed) == 0 && missing_bytes(self, record, range) == 0
+    }
+
+    /// Counts a read of an origin's object, and returns whether it is a hit.
+    pub fn count_read(&self, record: &OriginRecord, range: &Range<u64>) -> bool {
+        let length = range.end - range.start;
+        // The lookup's download may be stored by now, but it was not when the client asked.
+        let downloaded = record.uncounted.swap(0, Relaxed).min(length);
+        let missing =
+            downloaded + missing_bytes(self, record, &(range.start + downloaded..range.end));
+        self.shared.metrics.read(length, missing);
+        if let Some(counters) = self.shared.collections.of(&record.key) {
+            counters.read(length, missing);
+        }
+        missing == 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use infinicache_engine::{Pool, WriteOptions};
+    use infinicache_objects::fixture::OneNode;
+    use infinicache_wire::pages::Record;
+
+    use super::*;
+    use crate::fixture::read_through;
+
+    #[tokio::test]
+    async fn first_page_counts_as_a_miss_even_if_the_lookup_has_stored_it() {
+        let one = OneNode::new().await;
+        let cache = read_through(&one);
+        let record = Record {
+            id: one.cache.next_version(),
+            size: 4_096,
+            page_bytes: 1_024,
+            origin: Some(1),
+            validator: None,
+        };
+        let record = OriginRecord::new("key".into(), record, true);
+        let opened = Pool::open(&one.cache, &record.page_key(0), Some(1_024), false).await;
+        let write = opened.unwrap().write;
+        one.cache.reserve(write, 1_024).await.unwrap();
+        one.cache
+            .commit(write, 1_024, &WriteOptions::default())
+            .await
+            .unwrap();
+        record.state().pages.insert(0);
+        record.uncounted.store(1_024, Relaxed);
+        for total in [4_096, 4_096 + 3_072] {
+            assert!(!cache.count_read(&record, &(0..4_096)));
+            assert_eq!(cache.shared.metrics.report().miss_bytes, total);
+        }
+    }
+}
