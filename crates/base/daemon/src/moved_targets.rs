@@ -65,6 +65,7 @@ const MOVED_LATER: Moves = &[
     ("infinicache_cache::tiers::parking", "infinicache_cache::tasks::sweep"),
     ("infinicache_cache::transfers", "infinicache_transfers"),
     ("infinicache_cache::write_back", "infinicache_write_back"),
+    ("infinicache_s3::staging", "infinicache_s3::writes::staging"),
 ];
 
 /// One directive of a filter: `target[span{field=value}]=level`.

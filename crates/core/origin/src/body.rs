@@ -3,6 +3,11 @@
 //! After a broken connection, an object whose version is certain continues at the next byte. Any other
 //! is requested again from its start, and continues only if the bytes so far are the same.
 
+pub(crate) mod gzip;
+pub(crate) mod head;
+pub(crate) mod negotiate;
+pub(crate) mod quirks;
+
 use std::{
     fmt,
     hash::Hasher,
@@ -17,10 +22,9 @@ use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use twox_hash::XxHash3_64;
 
 use crate::{
+    body::{gzip::Gunzip, negotiate::Opened},
     client::{Attempts, Client, Reply},
     error::OriginError,
-    gzip::Gunzip,
-    negotiate::{self, Opened},
     object::{Access, ObjectInfo},
     source::ByteStream,
 };

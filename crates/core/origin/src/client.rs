@@ -1,5 +1,9 @@
 //! Sends a request until the origin answers it, within the limits of that origin.
 
+pub(crate) mod health;
+pub(crate) mod limiter;
+pub(crate) mod rate_limit;
+
 use std::{
     sync::Arc,
     time::{Duration, Instant},
@@ -14,14 +18,16 @@ use tokio::time;
 use tracing::debug;
 
 use crate::{
+    body::quirks::Quirks,
+    client::{
+        health::Health,
+        limiter::{Limiter, MAX_PAUSE, Slot, THROTTLE_TIMEOUT},
+        rate_limit::requested_wait,
+    },
     error::OriginError,
-    health::Health,
     kind::Kind,
-    limiter::{Limiter, MAX_PAUSE, Slot, THROTTLE_TIMEOUT},
     metrics::OriginMetrics,
     object::Priority,
-    quirks::Quirks,
-    rate_limit::requested_wait,
     source::{ByteStream, Request, Response, Source},
 };
 

@@ -1,14 +1,22 @@
 //! The description of one origin, and its text form.
 
+pub(crate) mod credentials_file;
+pub(crate) mod hosts;
+pub(crate) mod options;
+pub(crate) mod secrets;
+pub(crate) mod template;
+
 use std::{fmt, num::NonZero, path::PathBuf, str::FromStr, time::Duration};
 
 use infinicache_daemon::{parse_duration, units::format_duration};
 
 use crate::{
+    config::{
+        hosts::HostPattern,
+        template::{parse_endpoint, redact_url},
+    },
     error::OriginError,
-    hosts::HostPattern,
     http::Proxy,
-    template::{parse_endpoint, redact_url},
 };
 
 const MAX_TIMEOUT: Duration = Duration::from_secs(3600);

@@ -1,5 +1,10 @@
 //! Requests to a directory, answered like those to a web server.
 
+pub(crate) mod attributes;
+pub(crate) mod listing;
+pub(crate) mod parts;
+pub(crate) mod write;
+
 use std::{
     fs::{self, File, Metadata},
     io::{self, ErrorKind, Read, Seek, SeekFrom},
@@ -21,7 +26,7 @@ use infinicache_host::{clock, task};
 use tokio::{sync::Semaphore, time};
 
 use crate::{
-    directory_attributes::{MARKER_ETAG, etag, is_marker},
+    directory::attributes::{MARKER_ETAG, etag, is_marker},
     error::OriginError,
     source::{ByteStream, Request, Response, Source},
 };

@@ -40,9 +40,9 @@ use url::Url;
 
 use crate::{
     aligned::{Aligned, BLOCK_BYTES},
+    config::template::redact_url,
     error::OriginError,
     source,
-    template::redact_url,
 };
 
 const AGENT: &str = concat!("infinicache/", env!("CARGO_PKG_VERSION"));

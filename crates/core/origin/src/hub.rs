@@ -6,6 +6,7 @@
 
 mod documents;
 mod files;
+pub(crate) mod name;
 mod tree;
 
 #[cfg(fuzzing)]

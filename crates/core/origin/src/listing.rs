@@ -1,5 +1,7 @@
 //! Pages of a listing, with the semantics of S3.
 
+pub(crate) mod cache;
+
 /// The maximum number of objects and common prefixes in a page.
 pub(crate) const MAX_PAGE: usize = 1000;
 

@@ -1,5 +1,12 @@
 //! The operations on one origin.
 
+pub(crate) mod check;
+pub(crate) mod listing;
+pub(crate) mod upload;
+pub(crate) mod upload_checksum;
+pub(crate) mod upload_error;
+pub(crate) mod write;
+
 use std::{
     fmt,
     sync::Arc,
@@ -9,21 +16,22 @@ use std::{
 use infinicache_host::{boxed, clock};
 
 use crate::{
-    body::{Body, Transfer},
+    body::{Body, Transfer, negotiate},
     client::{Attempts, Client},
-    config::{OriginConfig, OriginSettings},
+    config::{
+        OriginConfig, OriginSettings,
+        options::{CONCURRENCY, OriginOptions},
+        template::{self, Location, Naming},
+    },
     directory::Directory,
     error::OriginError,
     http::HttpPool,
     hub::{HubFiles, HubTree},
     kind::Kind,
     metrics::OriginMetrics,
-    negotiate,
     object::{Access, ObjectInfo, ReadRequest, Revalidation},
-    options::{CONCURRENCY, OriginOptions},
     source::Source,
     store::Store,
-    template::{self, Location, Naming},
     web::WebServer,
 };
 

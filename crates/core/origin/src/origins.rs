@@ -5,7 +5,9 @@ use std::{fmt::Debug, sync::Arc};
 use parking_lot::Mutex;
 
 use crate::{
-    config::OriginConfig, error::OriginError, metrics::OriginMetrics, options::OriginOptions,
+    config::{OriginConfig, options::OriginOptions},
+    error::OriginError,
+    metrics::OriginMetrics,
     origin::Origin,
 };
 

@@ -14,7 +14,7 @@ use hyper::{
     header::{ACCEPT_RANGES, CONTENT_LENGTH, CONTENT_RANGE, ETAG},
 };
 
-use crate::{error::OriginError, listing::ListedObject, web_request::Prepared};
+use crate::{error::OriginError, listing::ListedObject, web::request::Prepared};
 
 /// The body of a response. [`OriginError::Unavailable`] means that the connection broke.
 pub type ByteStream = BoxStream<'static, Result<Bytes, OriginError>>;

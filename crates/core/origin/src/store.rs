@@ -4,6 +4,11 @@
 //! the status and headers of the response, and refuse some valid ones. Most requests to S3 are
 //! signed by [`S3Bucket`] instead.
 
+pub(crate) mod forward;
+pub(crate) mod listing;
+pub(crate) mod s3;
+pub(crate) mod signer;
+
 use std::{fmt, sync::Arc};
 
 use async_trait::async_trait;
@@ -18,14 +23,15 @@ use url::Url;
 
 use crate::{
     client::SlowDown,
-    config::OriginSettings,
+    config::{OriginSettings, secrets::SecretFile},
     error::OriginError,
     http::HttpPool,
     listing::ListQuery,
-    s3::S3Bucket,
-    secrets::SecretFile,
-    signer::{Signed, Signer, build},
     source::{ByteStream, Request, Response, Source},
+    store::{
+        s3::S3Bucket,
+        signer::{Signed, Signer, build},
+    },
     xml::error_code,
 };
 

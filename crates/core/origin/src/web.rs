@@ -1,5 +1,8 @@
 //! Requests to a web server: credentials and redirects.
 
+pub(crate) mod client;
+pub(crate) mod request;
+
 use std::{
     collections::VecDeque,
     fmt,
@@ -20,14 +23,16 @@ use parking_lot::Mutex;
 use url::Url;
 
 use crate::{
-    config::OriginSettings,
+    config::{
+        OriginSettings,
+        hosts::HostPattern,
+        secrets::{self, SecretFile},
+        template::WebLocation,
+    },
     error::OriginError,
-    hosts::HostPattern,
     http::HttpPool,
     link::{DownloadLink, Handling, RangeRequests},
-    secrets::{self, SecretFile},
     source::{Request, Response, Source},
-    template::WebLocation,
 };
 
 pub(crate) const MAX_REDIRECTS: usize = 10;
@@ -359,8 +364,8 @@ impl fmt::Debug for WebServer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        config::OriginConfig,
+    use crate::config::{
+        OriginConfig,
         template::{self, Location},
     };
 

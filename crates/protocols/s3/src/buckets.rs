@@ -19,8 +19,8 @@ use crate::{
     names::is_valid_name,
     options::{MD5_REQUIREMENT, S3Options},
     origin_checksums::OriginChecksums,
-    origin_key::OriginKey,
     payload::digest::MD5_BYTES,
+    writes::origin_key::OriginKey,
 };
 
 /// The prefix of the keys of created buckets. No bucket's name starts with a dot.

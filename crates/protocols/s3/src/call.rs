@@ -21,9 +21,9 @@ use crate::{
     keys::Access,
     md5s::Subject,
     metadata,
-    origin_key::OriginKey,
     payload::{Payload, checksum},
     target::Target,
+    writes::origin_key::OriginKey,
 };
 
 /// The maximum size of an XML document in a request.

@@ -19,7 +19,6 @@ use crate::{
     auth::Authenticator,
     buckets::Buckets,
     call::{Call, Services},
-    destination::Destination,
     direct,
     error::{Result, S3Error},
     multipart::{complete, listing, part_copy, parts},
@@ -29,7 +28,7 @@ use crate::{
     response,
     route::Operation,
     target::Target,
-    write_back,
+    writes::{destination::Destination, write_back},
 };
 
 /// The S3 API of a cache.

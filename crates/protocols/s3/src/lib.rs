@@ -15,19 +15,13 @@
 //!   stored with an object;
 //! - `operations` and `multipart`: the operations;
 //! - `direct`: lets the library exchange the bytes with the nodes;
-//! - `destination`: decides where a write goes; `reservation`: its room in a backlog;
-//! - `write`: stores an object; `compose`: makes one of bytes that the cache has;
-//! - `origin_key`, `through` and `origin_retries`: pass a request to an origin;
-//! - `staging`: caches what is passed on; `segments`: cuts a body into extents;
-//! - `write_back`: waits for the backlog of a bucket; `origin_copy`: has its origin make copies;
+//! - `writes`: where a write goes, and how it gets there;
 //! - `xml`, `document`, `response` and `error`: what is sent and received.
 #![forbid(unsafe_code)]
 
 mod auth;
 mod buckets;
 mod call;
-mod compose;
-mod destination;
 mod direct;
 mod document;
 mod error;
@@ -35,7 +29,6 @@ mod etag;
 #[cfg(any(test, fuzzing))]
 mod fuzzing;
 mod gateway;
-mod key_claim;
 mod keys;
 mod md5s;
 mod memo;
@@ -45,19 +38,11 @@ mod names;
 mod operations;
 mod options;
 mod origin_checksums;
-mod origin_copy;
-mod origin_key;
-mod origin_retries;
 mod payload;
-mod reservation;
 mod response;
 mod route;
-mod segments;
-mod staging;
 mod target;
-mod through;
-mod write;
-mod write_back;
+mod writes;
 mod xml;
 
 #[cfg(fuzzing)]

@@ -24,7 +24,7 @@ use crate::{
     error::{Result, S3Error},
     etag,
     memo::{Memo, VersionId},
-    origin_key::OriginKey,
+    writes::origin_key::OriginKey,
 };
 
 /// How many objects of one bucket are hashed concurrently.

@@ -11,8 +11,8 @@ use infinicache_wire::{
 use crate::{
     error::{Result, S3Error},
     etag,
-    origin_key::OriginKey,
     payload::digest::Digests,
+    writes::origin_key::OriginKey,
 };
 
 /// The standard headers that are stored. A read can override each with `response-NAME`.

@@ -2,7 +2,7 @@
 
 use hyper::{HeaderMap, StatusCode};
 
-use crate::{error::OriginError, head::Head, json::Json, kind::Kind, listing::ListedObject};
+use crate::{body::head::Head, error::OriginError, json::Json, kind::Kind, listing::ListedObject};
 
 /// The header with the size of a file, in a redirect to a download host.
 pub(super) const LINKED_SIZE: &str = "x-linked-size";
@@ -119,7 +119,7 @@ pub fn check_hub_input(bytes: &[u8]) {
     let headers = HeaderMap::from_iter(text.lines().take(100).filter_map(header));
     let file = ResolvedFile::parse(StatusCode::OK, &headers).ok();
     let (commit, etag) = file.map(|it| (it.commit, it.etag)).unzip();
-    let name = crate::hub_name::HubName::parse(&text);
+    let name = crate::hub::name::HubName::parse(&text);
     let name = name.map(|it| format!("{}/{}", it.repository, it.revision));
     for path in [commit, parse_commit(bytes).ok(), name]
         .into_iter()

@@ -23,15 +23,17 @@ use super::{
     tree::HubTree,
 };
 use crate::{
-    config::OriginSettings,
+    body::head::Head,
+    config::{
+        OriginSettings,
+        template::{WebLocation, parse_endpoint},
+    },
     error::OriginError,
-    head::Head,
     http::HttpPool,
-    hub_name::{HubName, PUBLIC_HUB, PUBLIC_HUB_DOWNLOADS},
+    hub::name::{HubName, PUBLIC_HUB, PUBLIC_HUB_DOWNLOADS},
     kind::Kind,
     link::lead_or_wait,
     source::{Request, Response, Source, empty_response},
-    template::{WebLocation, parse_endpoint},
     web::WebServer,
 };
 

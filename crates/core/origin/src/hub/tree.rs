@@ -13,12 +13,12 @@ use url::Url;
 use super::documents::{check_access, is_hash, missing, parse_commit, parse_entries};
 use crate::{
     client::{Attempts, Client, Reply},
+    config::template::{Naming, WebLocation, parse_url},
     error::OriginError,
     headers::next_link,
     listing::{ListQuery, ListedObject, MAX_OBJECTS, ObjectPage, PageBuilder},
     object::Priority,
     source::Request,
-    template::{Naming, WebLocation, parse_url},
     web::WebServer,
 };
 

@@ -9,9 +9,7 @@ use crate::{
     call::Call,
     error::{Result, S3Error},
     metadata::Metadata,
-    origin_key::OriginKey,
-    origin_retries::with_retries,
-    through::Through,
+    writes::{origin_key::OriginKey, origin_retries::with_retries, through::Through},
 };
 
 /// Starts an upload of an object with `headers`, and returns its ID.

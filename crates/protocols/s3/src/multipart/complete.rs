@@ -20,20 +20,22 @@ use crate::{
     auth::identity::hex,
     buckets::WriteMode,
     call::Call,
-    compose::{Composed, Outcome},
-    destination::Destination,
     document::{Document, Record},
     error::{Result, S3Error},
     metadata::{self, Metadata},
-    origin_copy,
     payload::{
         checksum::{self, Algorithm, COMPOSITE, Checksum},
         crc,
         digest::{Content, Digests, Expected},
     },
     response,
-    through::Through,
-    write, write_back,
+    writes::{
+        compose::{Composed, Outcome},
+        destination::Destination,
+        origin_copy,
+        through::Through,
+        write, write_back,
+    },
     xml::Xml,
 };
 

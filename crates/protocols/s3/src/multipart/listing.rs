@@ -8,13 +8,12 @@ use super::upload::{self, Upload};
 use crate::{
     buckets::WriteMode,
     call::Call,
-    destination::Destination,
     error::Result,
     metadata,
     operations::list::Listing,
     payload::checksum::{self, Checksum},
     response,
-    through::Through,
+    writes::{destination::Destination, through::Through},
     xml::Xml,
 };
 

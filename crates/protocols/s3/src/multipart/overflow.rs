@@ -19,12 +19,14 @@ use crate::{
     error::{Result, S3Error},
     etag,
     metadata::Metadata,
-    origin_copy,
-    origin_key::OriginKey,
-    origin_retries::{despite_throttling, with_retries},
     payload::digest::{Content, Digests},
-    staging::Staging,
-    write::Stored,
+    writes::{
+        origin_copy,
+        origin_key::OriginKey,
+        origin_retries::{despite_throttling, with_retries},
+        staging::Staging,
+        write::Stored,
+    },
 };
 
 /// How many cached parts a completion sends concurrently.

@@ -14,18 +14,20 @@ use super::{
 };
 use crate::{
     call::Call,
-    compose::{Composed, Outcome},
-    destination::Destination,
     error::{Result, S3Error},
     etag,
     metadata::Metadata,
     operations::copy_source::{self, Source},
-    origin_copy,
-    origin_key::OriginKey,
     payload::digest::{Digests, MAX_UPLOAD_BYTES},
     response,
-    through::Through,
-    write::Stored,
+    writes::{
+        compose::{Composed, Outcome},
+        destination::Destination,
+        origin_copy,
+        origin_key::OriginKey,
+        through::Through,
+        write::Stored,
+    },
 };
 
 /// Answers UploadPartCopy.

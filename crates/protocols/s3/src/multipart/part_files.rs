@@ -17,9 +17,8 @@ use super::{
 use crate::{
     call::Call,
     error::{Result, S3Error},
-    origin_key::OriginKey,
     payload::digest::Content,
-    write::Stored,
+    writes::{origin_key::OriginKey, write::Stored},
 };
 
 /// Writes a new part to the directory of `key`.

@@ -13,7 +13,6 @@ use super::{
 use crate::{
     buckets::WriteMode,
     call::Call,
-    destination::Destination,
     direct,
     error::{Result, S3Error},
     metadata::Metadata,
@@ -23,9 +22,12 @@ use crate::{
         digest::Content,
     },
     response,
-    through::Through,
-    write::{self, Attempt, Stored},
-    write_back::Waiter,
+    writes::{
+        destination::Destination,
+        through::Through,
+        write::{self, Attempt, Stored},
+        write_back::Waiter,
+    },
     xml::Xml,
 };
 

@@ -1,4 +1,4 @@
-//! Stores a large put as a hidden upload of [segments](crate::segments). The object then spreads over all
+//! Stores a large put as a hidden upload of [segments](crate::writes::segments). The object then spreads over all
 //! nodes, and can be evicted in part after a flush.
 
 use bytes::Bytes;
@@ -17,15 +17,17 @@ use infinicache_wire::{
 use super::upload::{self, Upload, open_part};
 use crate::{
     call::Call,
-    compose::{Composed, Outcome},
-    destination::Destination,
     error::{Result, S3Error},
     metadata::Metadata,
     payload::digest::Content,
-    reservation::Reservation,
-    segments::{SEGMENT_BYTES, Segments},
-    write::{self, Stored},
-    write_back,
+    writes::{
+        compose::{Composed, Outcome},
+        destination::Destination,
+        reservation::Reservation,
+        segments::{SEGMENT_BYTES, Segments},
+        write::{self, Stored},
+        write_back,
+    },
 };
 
 /// The size of a segment in a bucket without an origin. Each costs the put three round trips.

@@ -8,10 +8,12 @@ use crate::{
     call::Call,
     error::{Result, S3Error},
     metadata::Metadata,
-    origin_key::OriginKey,
     payload::digest::{Content, Digests},
-    staging::Staging,
-    write_back::{self, Sender, Waiter},
+    writes::{
+        origin_key::OriginKey,
+        staging::Staging,
+        write_back::{self, Sender, Waiter},
+    },
 };
 
 /// Returns whether the request's put of `length` bytes should reach its S3 origin this way.

@@ -26,11 +26,9 @@ use crate::{
     buckets::Bucket,
     call::Call,
     error::{Result, S3Error},
-    origin_key::OriginKey,
     payload::checksum::{self, Algorithm},
-    reservation::Reservation,
     target::Query,
-    write_back,
+    writes::{origin_key::OriginKey, reservation::Reservation, write_back},
 };
 
 /// The highest part number.

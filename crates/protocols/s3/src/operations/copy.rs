@@ -9,21 +9,23 @@ use super::copy_source::{Source, metadata_of_copy, read, tags_of_copy};
 use crate::{
     buckets::WriteMode,
     call::Call,
-    compose::{Composed, Outcome},
-    destination::Destination,
     error::{Result, S3Error},
     etag,
     metadata::{self, TAGGING},
     multipart::layout,
-    origin_copy,
-    origin_key::OriginKey,
     payload::{
         checksum::{self, Algorithm, Checksum, FULL_OBJECT},
         digest::Digests,
     },
     response,
-    through::Through,
-    write, write_back,
+    writes::{
+        compose::{Composed, Outcome},
+        destination::Destination,
+        origin_copy,
+        origin_key::OriginKey,
+        through::Through,
+        write, write_back,
+    },
 };
 
 /// How often a copy starts while its source keeps changing.

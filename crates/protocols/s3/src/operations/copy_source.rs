@@ -12,13 +12,13 @@ use crate::{
     error::{Result, S3Error},
     keys::Access,
     metadata::{self, Metadata, STORAGE_CLASS, TAGGING},
-    origin_key::OriginKey,
     payload::{
         checksum::{self, Algorithm},
         digest::{Content, Expected},
     },
     route::COPY_SOURCE,
     target::Target,
+    writes::origin_key::OriginKey,
 };
 
 /// The object that a request copies, before it is looked up.

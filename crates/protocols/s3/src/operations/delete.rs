@@ -6,14 +6,12 @@ use infinicache_http::{ByteStream, Response, etag_matches};
 
 use crate::{
     call::Call,
-    destination::Destination,
     document::{Document, Record},
     error::{Result, S3Error},
     metadata,
     response::{self, Outcome},
     target::{check_key, check_version},
-    through::Through,
-    write_back,
+    writes::{destination::Destination, through::Through, write_back},
     xml::Xml,
 };
 

@@ -23,7 +23,8 @@ use crate::{
     metadata::{self, CONTENT_HEADERS},
     multipart::{layout::Layout, upload::part_number},
     payload::checksum::{self, Checksum},
-    response, write_back,
+    response,
+    writes::write_back,
 };
 
 /// The element of an `InvalidRange` error that has the object's size.

@@ -10,10 +10,8 @@ use crate::{
     etag,
     memo::VersionId,
     metadata,
-    origin_key::OriginKey,
     payload::checksum::{self, COMPOSITE, Checksum},
-    through::Through,
-    write_back,
+    writes::{origin_key::OriginKey, through::Through, write_back},
 };
 
 /// Returns `object` with its origin's checksum among its attributes, if the request asks for that.

@@ -5,7 +5,6 @@ use infinicache_http::{ByteStream, Response};
 
 use crate::{
     call::Call,
-    destination::Destination,
     direct,
     error::{Result, S3Error},
     metadata::Metadata,
@@ -15,8 +14,7 @@ use crate::{
         digest::{Content, Digests, MAX_UPLOAD_BYTES},
     },
     response,
-    through::Through,
-    write,
+    writes::{destination::Destination, through::Through, write},
 };
 
 /// Answers PutObject.

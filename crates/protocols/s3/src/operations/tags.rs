@@ -10,12 +10,9 @@ use percent_encoding::utf8_percent_encode;
 use crate::{
     buckets::WriteMode,
     call::Call,
-    destination::Destination,
     error::{Result, S3Error},
-    origin_key::OriginKey,
     response,
-    through::Through,
-    write_back,
+    writes::{destination::Destination, origin_key::OriginKey, through::Through, write_back},
     xml::Xml,
 };
 

@@ -21,8 +21,8 @@ use crate::{
     direct,
     error::{Result, S3Error},
     metadata::{Metadata, STORAGE_CLASS, TAGGING},
-    origin_key::OriginKey,
     route::COPY_SOURCE,
+    writes::origin_key::OriginKey,
 };
 
 /// The header that makes a write go through, and the metadata for clients that cannot set headers.

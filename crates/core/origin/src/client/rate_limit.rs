@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use hyper::{HeaderMap, StatusCode, header::DATE};
 use infinicache_host::clock;
 
-use crate::head;
+use crate::body::head;
 
 /// A reset above this many seconds is a Unix time, and one above `MIN_UNIX_MS` is in milliseconds.
 const MIN_UNIX_SECONDS: f64 = 1e9;

@@ -15,19 +15,26 @@ use parking_lot::Mutex;
 use url::Url;
 
 use crate::{
+    body::{
+        gzip::Gunzip,
+        head::{self, Head},
+    },
     client::{Attempts, Client, Reply},
-    config::OriginSettings,
+    config::{
+        OriginSettings,
+        hosts::HostPattern,
+        options::{CONCURRENCY, OriginOptions},
+    },
     error::OriginError,
-    gzip::Gunzip,
-    head::{self, Head},
-    hosts::HostPattern,
     http::HttpPool,
     kind::Kind,
     metrics::OriginMetrics,
-    options::{CONCURRENCY, OriginOptions},
     source::{Request, Response, Source},
-    web::{MAX_REDIRECTS, Target, too_many_redirects},
-    web_request::{Prepared, WebRequest},
+    web::{
+        MAX_REDIRECTS, Target,
+        request::{Prepared, WebRequest},
+        too_many_redirects,
+    },
 };
 
 /// A client with its own connections and concurrency limit.

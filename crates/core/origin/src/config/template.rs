@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use url::Url;
 
-use crate::{error::OriginError, hub_name::HubName};
+use crate::{error::OriginError, hub::name::HubName};
 
 const KEY: &str = "{key}";
 

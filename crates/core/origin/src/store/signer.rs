@@ -19,13 +19,15 @@ use parking_lot::Mutex;
 use url::Url;
 
 use crate::{
-    config::OriginSettings,
-    credentials_file::{self, Variable, invalid_line},
+    config::{
+        OriginSettings,
+        credentials_file::{self, Variable, invalid_line},
+        secrets::plain_value,
+        template::parse_endpoint,
+    },
     error::OriginError,
     http::HttpPool,
-    s3::S3Bucket,
-    secrets::plain_value,
-    template::parse_endpoint,
+    store::s3::S3Bucket,
 };
 
 /// A store that signs the requests which are marked with [`Signed`], and does not send them.

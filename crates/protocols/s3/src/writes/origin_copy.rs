@@ -22,13 +22,15 @@ use crate::{
     metadata::{Metadata, TAGGING},
     multipart::{at_origin, upload::MAX_PARTS},
     operations::copy_source::{self, Source},
-    origin_key::OriginKey,
-    origin_retries::{despite_throttling, with_retries},
     payload::digest::MAX_UPLOAD_BYTES,
     response::Outcome,
-    through::{COPY_HEADERS, Through},
-    write::Stored,
-    write_back::{self, Waiter},
+    writes::{
+        origin_key::OriginKey,
+        origin_retries::{despite_throttling, with_retries},
+        through::{COPY_HEADERS, Through},
+        write::Stored,
+        write_back::{self, Waiter},
+    },
 };
 
 /// How often a source that keeps changing is looked up, before its bytes are streamed.

@@ -8,8 +8,10 @@ use tokio::sync::oneshot;
 use crate::{
     call::Call,
     error::{Result, S3Error},
-    origin_key::OriginKey,
-    write_back::{Sender, Waiter},
+    writes::{
+        origin_key::OriginKey,
+        write_back::{Sender, Waiter},
+    },
 };
 
 /// A claim that is renewed until this is dropped. If the process dies, the leader lets it expire.

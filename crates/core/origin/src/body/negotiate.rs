@@ -6,9 +6,9 @@ use std::ops::Range;
 use hyper::StatusCode;
 
 use crate::{
+    body::head::Head,
     client::{Attempts, Client, Reply},
     error::OriginError,
-    head::Head,
     kind::Kind,
     object::{Access, ObjectInfo, Priority, Revalidation},
     source::Request,

@@ -21,10 +21,12 @@ use crate::{
     direct,
     error::{Result, S3Error},
     multipart::upload::{GOES_THROUGH, Upload, is_at_origin},
-    origin_key::OriginKey,
-    reservation::Reservation,
     route::ENCRYPTION,
-    write_back::{self, Sender},
+    writes::{
+        origin_key::OriginKey,
+        reservation::Reservation,
+        write_back::{self, Sender},
+    },
 };
 
 /// Where a write goes.

@@ -17,7 +17,7 @@ use tokio::time;
 
 use crate::{
     error::{Result, S3Error},
-    origin_key::OriginKey,
+    writes::origin_key::OriginKey,
 };
 
 pub(crate) type Frames = BoxStream<'static, io::Result<Frame<Bytes>>>;

@@ -1,6 +1,6 @@
 //! The cache's own writes to an origin: uploads in parts, and the requests that make them visible.
 //!
-//! Like [all writes](crate::origin_write), each is sent once.
+//! Like [all writes](crate::origin::write), each is sent once.
 
 use std::{ops::Range, time::Duration};
 
@@ -15,16 +15,18 @@ use infinicache_host::boxed;
 use quick_xml::escape::escape;
 
 use crate::{
+    body::head::Head,
     client::Attempts,
-    directory_write::WriteCondition,
+    directory::write::WriteCondition,
     error::OriginError,
-    forward::ForwardRequest,
-    head::Head,
     object::{ObjectInfo, Priority},
-    origin::Origin,
+    origin::{
+        Origin,
+        upload_checksum::ContentMd5,
+        upload_error::{UploadError, check},
+    },
     source::Request,
-    upload_checksum::ContentMd5,
-    upload_error::{UploadError, check},
+    store::forward::ForwardRequest,
     version::is_placeholder_etag,
     write::UploadBody,
     xml,

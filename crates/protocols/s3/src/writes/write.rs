@@ -14,20 +14,19 @@ use infinicache_wire::{
 use crate::{
     buckets::WriteMode,
     call::Call,
-    destination::Destination,
     direct,
     error::{Result, S3Error},
     metadata::{self, Metadata, TAGGING},
     multipart::single_part,
-    origin_key::OriginKey,
     payload::{
         checksum::Checksum,
         digest::{Content, Digests},
     },
-    reservation::Reservation,
     response::Outcome,
-    through::Through,
-    write_back,
+    writes::{
+        destination::Destination, origin_key::OriginKey, reservation::Reservation,
+        through::Through, write_back,
+    },
     xml::Xml,
 };
 

@@ -12,7 +12,7 @@ use std::{
 
 use rustix::fs::{XattrFlags, fsetxattr, getxattr, removexattr, setxattr};
 
-use crate::template::TEMPORARY_PREFIX;
+use crate::config::template::TEMPORARY_PREFIX;
 
 /// The attribute `MD5 SIZE MODIFIED CHANGED_BY` of a file, with times in nanoseconds.
 ///

@@ -6,16 +6,14 @@ use futures_util::future::BoxFuture;
 use infinicache_host::{boxed, clock};
 
 use crate::{
-    directory::Directory,
-    directory_listing::Walk,
+    directory::{Directory, listing::Walk},
     error::OriginError,
     listing::{
         ListQuery, ListedObject, MAX_OBJECTS, MAX_PAGE, ObjectPage, PageBuilder, UploadPage,
     },
     origin::{Backend, Origin},
     source::Listing,
-    store::Store,
-    store_listing::StoreListing,
+    store::{Store, listing::StoreListing},
 };
 
 /// The time limit of a listing. Clients of the leader wait for 60 s.

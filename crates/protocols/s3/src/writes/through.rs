@@ -2,7 +2,7 @@
 //!
 //! An S3 origin gets the client's request, so it decides about conditions and keeps multipart
 //! uploads itself. The cached object expires before each write, in case this process dies. It is
-//! dropped afterwards, if the origin has accepted the write, and [replaced](crate::staging) by the
+//! dropped afterwards, if the origin has accepted the write, and [replaced](crate::writes::staging) by the
 //! new one.
 
 use std::{io, sync::Arc};
@@ -29,18 +29,20 @@ use crate::{
     call::Call,
     error::{Result, S3Error},
     etag,
-    key_claim::KeyClaim,
     metadata::{Metadata, STORAGE_CLASS},
-    origin_key::OriginKey,
-    origin_retries::{self, Frames},
     payload::{
         checksum::Algorithm,
         digest::{Content, PendingDigests},
     },
     response::{self, Outcome},
     route::ENCRYPTION,
-    staging::Staging,
-    write_back::{self, Waiter},
+    writes::{
+        key_claim::KeyClaim,
+        origin_key::OriginKey,
+        origin_retries::{self, Frames},
+        staging::Staging,
+        write_back::{self, Waiter},
+    },
     xml::escape,
 };
 

@@ -18,8 +18,8 @@ use md5::{Digest, Md5};
 use crate::{
     client::MAX_HELD_BYTES,
     error::OriginError,
-    forward::{COMMIT_TIMEOUTS, ForwardRequest},
     origin::Origin,
+    store::forward::{COMMIT_TIMEOUTS, ForwardRequest},
     write::{UploadBody, WriteError},
     xml,
 };

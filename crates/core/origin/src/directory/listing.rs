@@ -13,11 +13,13 @@ use std::{
 use infinicache_host::clock;
 
 use crate::{
-    directory::{classify, last_modified},
-    directory_attributes::{MARKER_ETAG, etag, is_marker},
+    config::template::Naming,
+    directory::{
+        attributes::{MARKER_ETAG, etag, is_marker},
+        classify, last_modified,
+    },
     error::OriginError,
     listing::{ListedObject, PageBuilder},
-    template::Naming,
 };
 
 /// One walk of a directory. It blocks.

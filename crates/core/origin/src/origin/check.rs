@@ -3,9 +3,9 @@
 use infinicache_host::boxed;
 
 use crate::{
+    config::options::OriginOptions,
     error::OriginError,
     metrics::OriginMetrics,
-    options::OriginOptions,
     origin::{Backend, Origin},
 };
 

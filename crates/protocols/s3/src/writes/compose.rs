@@ -13,8 +13,10 @@ use crate::{
     error::Result,
     metadata::Metadata,
     payload::digest::Digests,
-    write::{self, Stored},
-    write_back,
+    writes::{
+        write::{self, Stored},
+        write_back,
+    },
 };
 
 /// The description of a value that is composed.

@@ -10,10 +10,12 @@ use futures_util::Stream;
 use hyper::{Response, body::Frame};
 
 use crate::{
-    directory_attributes::FileVersion,
-    directory_write::{WriteCondition, Writer},
-    forward::{self, ForwardRequest},
+    directory::{
+        attributes::FileVersion,
+        write::{WriteCondition, Writer},
+    },
     origin::{Backend, Origin},
+    store::forward::{self, ForwardRequest},
     write::WriteError,
 };
 

@@ -12,8 +12,8 @@ use hyper::body::Frame;
 use infinicache_host::{boxed, clock};
 
 use crate::{
-    directory_write::WriteCondition, error::OriginError, origin::Origin, source::ByteStream,
-    template::TEMPORARY_PREFIX, write::WriteError,
+    config::template::TEMPORARY_PREFIX, directory::write::WriteCondition, error::OriginError,
+    origin::Origin, source::ByteStream, write::WriteError,
 };
 
 /// The time after its last part at which an upload is deleted. The cache forgets it after a day.

@@ -5,7 +5,11 @@ use std::{num::NonZero, sync::Arc, time::Duration};
 use clap::Args;
 use infinicache_daemon::units::format_duration;
 
-use crate::{config::parse_timeout, hosts::HostPattern, http::Proxy, source::Source};
+use crate::{
+    config::{hosts::HostPattern, parse_timeout},
+    http::Proxy,
+    source::Source,
+};
 
 pub(crate) const CONCURRENCY: NonZero<u16> = NonZero::new(64).unwrap();
 

@@ -15,11 +15,14 @@ use hyper::body::Frame;
 use infinicache_host::{clock, random};
 
 use crate::{
-    directory::{Directory, classify},
-    directory_attributes::{FileVersion, is_marked, is_marker, mark, record_md5, unmark},
+    config::template::TEMPORARY_PREFIX,
+    directory::{
+        Directory,
+        attributes::{FileVersion, is_marked, is_marker, mark, record_md5, unmark},
+        classify,
+    },
     error::OriginError,
-    forward::COMMIT_TIMEOUTS,
-    template::TEMPORARY_PREFIX,
+    store::forward::COMMIT_TIMEOUTS,
     write::{CheckedBody, WriteError},
 };
 

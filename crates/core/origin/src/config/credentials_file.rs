@@ -10,8 +10,8 @@
 //! Errors quote nothing from the file, because any word may be a secret.
 
 use crate::{
+    config::secrets::{is_ignored, plain_value, without_prefix},
     error::OriginError,
-    secrets::{is_ignored, plain_value, without_prefix},
 };
 
 /// What shells write before the name of a variable.
@@ -163,8 +163,8 @@ pub fn check_credentials_file(bytes: &[u8]) {
     for variable in parse(&text, None).unwrap_or_default() {
         assert!(!variable.value.is_empty() && !variable.value.contains(char::is_control));
     }
-    let _ = crate::secrets::add_token(&text, &mut headers);
-    let _ = crate::secrets::add_headers(&text, &mut headers);
+    let _ = crate::config::secrets::add_token(&text, &mut headers);
+    let _ = crate::config::secrets::add_headers(&text, &mut headers);
     assert!(headers.values().all(|it| it.is_sensitive()));
 }
 

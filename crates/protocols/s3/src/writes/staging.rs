@@ -32,7 +32,7 @@ use self::runs::unquoted;
 use crate::{
     call::{Call, Services},
     etag,
-    segments::Segments,
+    writes::segments::Segments,
 };
 
 /// How long staging may hold up an upload, and how long a response waits until the object is cached.

@@ -4,13 +4,13 @@ use hyper::StatusCode;
 
 use crate::{
     client::{Attempts, Client},
+    config::template::Naming,
     error::OriginError,
     list_document::{self, Batch},
     listing::{ListQuery, ListedObject, MAX_PAGE, PageBuilder, UploadPage},
     object::Priority,
     source::Response,
     store::{Store, explain},
-    template::Naming,
     xml,
 };
 
