@@ -55,8 +55,10 @@
 //! was aborted) and `ERR` (anything else).
 
 mod command;
+mod verb;
 
-pub use command::{CommandError, ControlCommand, Verb};
+pub use command::{CommandError, ControlCommand};
+pub use verb::Verb;
 
 use std::{collections::BTreeMap, ops::Range};
 

@@ -161,11 +161,6 @@ impl Prepare {
         self.pods = pods;
     }
 
-    /// Returns whether discovery has reported the pods of any node.
-    pub fn knows_pods(&self) -> bool {
-        !self.pods.is_empty()
-    }
-
     /// Returns whether `node` is known to have no pod, so that no instance of it can reply.
     pub fn is_absent(&self, node: &str) -> bool {
         self.pods.get(node).is_some_and(BTreeSet::is_empty)

@@ -54,11 +54,6 @@ impl OriginMetrics {
         REASONS.into_iter().map(count).sum()
     }
 
-    /// Returns the number of body bytes received.
-    pub fn bytes_read(&self) -> u64 {
-        self.read.get()
-    }
-
     /// Counts a request whose result is `ok`, `absent` or `error`.
     pub fn record_request(&self, result: &'static str) {
         self.requests.get_or_create(&ByResult { result }).inc();

@@ -88,16 +88,7 @@ impl Policies {
         Ok(Arc::new(policies))
     }
 
-    /// Loads a cache's policy file in a front, which uses only the origins in it.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the file is unreadable or invalid.
-    pub fn load_origins(file: PathBuf, options: OriginOptions) -> anyhow::Result<Arc<Self>> {
-        Self::load_origins_with(Some(file), &[], options)
-    }
-
-    /// Like [`Self::load_origins`], with the lines of [`TierOptions::extra_policies`].
+    /// Loads a cache's policy file and the lines of [`TierOptions::extra_policies`] in a front, which uses only their origins.
     ///
     /// # Errors
     ///

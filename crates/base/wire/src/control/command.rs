@@ -5,6 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
+use super::verb::Verb;
 use crate::{
     attributes::{Attributes, AttributesError},
     compose::{Composition, ValueVersion},
@@ -171,35 +172,6 @@ pub enum ControlCommand {
     Link,
 }
 
-/// The name of a [`ControlCommand`], without its arguments.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the variants mirror `ControlCommand`")]
-pub enum Verb {
-    Nodes,
-    Open,
-    Reserve,
-    Replace,
-    Commit,
-    Compose,
-    Abort,
-    Locate,
-    Lease,
-    Page,
-    Fetch,
-    Revalidate,
-    List,
-    Keys,
-    Select,
-    Delete,
-    Release,
-    Link,
-    Backlog,
-    Transfer,
-    Warm,
-    Cached,
-    Evict,
-}
-
 /// An error from parsing an `IC.*` command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CommandError {
@@ -223,89 +195,6 @@ pub enum CommandError {
 impl CommandError {
     const SYNTAX: Self = Self::Options(WriteOptionsError::Syntax);
     const NOT_AN_INTEGER: Self = Self::Options(WriteOptionsError::NotAnInteger);
-}
-
-impl Verb {
-    /// All commands.
-    pub const ALL: [Self; 23] = [
-        Self::Nodes,
-        Self::Open,
-        Self::Reserve,
-        Self::Replace,
-        Self::Commit,
-        Self::Compose,
-        Self::Abort,
-        Self::Locate,
-        Self::Lease,
-        Self::Page,
-        Self::Fetch,
-        Self::Revalidate,
-        Self::List,
-        Self::Keys,
-        Self::Select,
-        Self::Delete,
-        Self::Release,
-        Self::Link,
-        Self::Backlog,
-        Self::Transfer,
-        Self::Warm,
-        Self::Cached,
-        Self::Evict,
-    ];
-
-    /// Returns the command name.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Nodes => "IC.NODES",
-            Self::Open => "IC.OPEN",
-            Self::Reserve => "IC.RESERVE",
-            Self::Replace => "IC.REPLACE",
-            Self::Commit => "IC.COMMIT",
-            Self::Compose => "IC.COMPOSE",
-            Self::Abort => "IC.ABORT",
-            Self::Locate => "IC.LOCATE",
-            Self::Lease => "IC.LEASE",
-            Self::Page => "IC.PAGE",
-            Self::Fetch => "IC.FETCH",
-            Self::Revalidate => "IC.REVALIDATE",
-            Self::List => "IC.LIST",
-            Self::Keys => "IC.KEYS",
-            Self::Select => "IC.SELECT",
-            Self::Delete => "IC.DELETE",
-            Self::Release => "IC.RELEASE",
-            Self::Link => "IC.LINK",
-            Self::Backlog => "IC.BACKLOG",
-            Self::Transfer => "IC.TRANSFER",
-            Self::Warm => "IC.WARM",
-            Self::Cached => "IC.CACHED",
-            Self::Evict => "IC.EVICT",
-        }
-    }
-
-    /// Returns the number of arguments, including the name. A negative arity is a minimum.
-    pub const fn arity(self) -> i64 {
-        match self {
-            Self::Nodes | Self::Link => 1,
-            Self::Abort
-            | Self::Revalidate
-            | Self::List
-            | Self::Select
-            | Self::Release
-            | Self::Lease
-            | Self::Transfer => 2,
-            Self::Reserve | Self::Page | Self::Fetch => 3,
-            Self::Locate => -2,
-            Self::Delete | Self::Backlog | Self::Warm | Self::Cached | Self::Evict => 3,
-            Self::Compose => -5,
-            Self::Open | Self::Replace | Self::Commit | Self::Keys => -3,
-        }
-    }
-
-    /// Looks up a command by name, ignoring case.
-    fn named(name: &[u8]) -> Option<Self> {
-        let is = |verb: &Self| name.eq_ignore_ascii_case(verb.name().as_bytes());
-        Self::ALL.into_iter().find(is)
-    }
 }
 
 impl ControlCommand {

@@ -1,5 +1,6 @@
 //! Checks access control: the Secret, the proxy's RBAC permissions and the network policies.
 
+use base64::{Engine, engine::general_purpose::STANDARD};
 use infinicache_wire::Secret;
 use kube::{ResourceExt, api::DynamicObject};
 use serde_json::Value;
@@ -28,7 +29,7 @@ pub(super) fn secret(namespace: &str, name: &str, secret: &Fetched<DynamicObject
     };
     let of = |key: &str| {
         let text = secret.data.get("data").and_then(|data| data.get(key))?;
-        Some(decode_base64(text.as_str().unwrap_or_default()))
+        Some(STANDARD.decode(text.as_str().unwrap_or_default()).ok())
     };
     let weakness = |bytes: Option<Vec<u8>>| match bytes {
         None => Some("is not valid base64".to_owned()),
@@ -158,53 +159,4 @@ fn restricts_ingress(policy: &DynamicObject) -> bool {
         .pointer("/spec/policyTypes")
         .and_then(Value::as_array);
     types.is_none_or(|types| types.iter().any(|kind| kind == "Ingress"))
-}
-
-/// Decodes base64. Returns `None` if `text` is invalid.
-fn decode_base64(text: &str) -> Option<Vec<u8>> {
-    let digits = text.trim_end_matches('=').bytes();
-    let mut bytes = Vec::new();
-    let (mut bits, mut count) = (0u32, 0);
-    for digit in digits {
-        let value = match digit {
-            b'A'..=b'Z' => digit - b'A',
-            b'a'..=b'z' => digit - b'a' + 26,
-            b'0'..=b'9' => digit - b'0' + 52,
-            b'+' => 62,
-            b'/' => 63,
-            _ => return None,
-        };
-        bits = bits << 6 | u32::from(value);
-        count += 6;
-        if count >= 8 {
-            count -= 8;
-            bytes.push((bits >> count) as u8);
-            bits &= (1 << count) - 1;
-        }
-    }
-    Some(bytes)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn base64_is_decoded() {
-        for (text, bytes) in [
-            ("", Some("")),
-            ("Zg==", Some("f")),
-            ("Zm8=", Some("fo")),
-            ("Zm9v", Some("foo")),
-            ("Zm9vYmFy", Some("foobar")),
-            ("Zm9v YmFy", None),
-        ] {
-            assert_eq!(
-                decode_base64(text),
-                bytes.map(|bytes| bytes.as_bytes().to_vec()),
-                "{text}"
-            );
-        }
-        assert_eq!(decode_base64("+/+/"), Some(vec![0xfb, 0xff, 0xbf]));
-    }
 }
