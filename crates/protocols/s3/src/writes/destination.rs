@@ -12,6 +12,7 @@
 //! ```
 
 use futures_util::FutureExt;
+use http::Method;
 use infinicache_origin::ForwardRequest;
 use infinicache_wire::{listing::ListEntry, write_back::Purpose};
 
@@ -20,6 +21,7 @@ use crate::{
     call::Call,
     direct,
     error::{Result, S3Error},
+    metadata::Metadata,
     multipart::upload::{GOES_THROUGH, Upload, is_at_origin},
     route::ENCRYPTION,
     writes::{
@@ -131,6 +133,31 @@ impl Destination {
             direct::require_body(call)?;
         }
         Ok(destination)
+    }
+
+    /// Returns the origin instead of the backlog if that may refuse `metadata`. The admission of a copy has not seen it,
+    /// because it is the source's.
+    pub(crate) fn for_metadata(self, call: &Call, metadata: &Metadata) -> Self {
+        match self {
+            Self::Backlog(reservation)
+                if call.request.method == Method::PUT
+                    && metadata.may_be_refused_by(&reservation.key) =>
+            {
+                Self::origin(reservation.key)
+            }
+            destination => destination,
+        }
+    }
+
+    /// Returns the key at the origin to which a write goes if the pool turns out to be full, if there is one.
+    pub(crate) fn without_room(self, call: &Call) -> Result<Option<OriginKey>> {
+        match self {
+            // The request of a completion cannot carry the bytes to the origin.
+            Self::Backlog(reservation) if call.request.method == Method::PUT => {
+                direct::require_body(call).map(|()| Some(reservation.key))
+            }
+            _ => Ok(None),
+        }
     }
 
     /// Returns whether the write is committed in the pool.

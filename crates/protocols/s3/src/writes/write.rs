@@ -1,20 +1,15 @@
 //! Stores an object in the cache or at its bucket's origin, if the request's conditions hold.
 
 use bytes::Bytes;
-use http::{HeaderMap, Method, header};
-use infinicache_engine::{Condition, Error, WriteOptions};
+use http::{HeaderMap, header};
+use infinicache_engine::{Condition, Error, Refusal, WriteOptions};
 use infinicache_host::{clock, fail_point};
 use infinicache_http::{Conditions, Store, Uncommitted, UploadFailure, etag_matches};
-use infinicache_wire::{
-    Version,
-    compose::{MAX_VALUE_BYTES, TOO_LARGE},
-    write_back::UNFLUSHED,
-};
+use infinicache_wire::{Version, compose::MAX_VALUE_BYTES, write_back::UNFLUSHED};
 
 use crate::{
     buckets::WriteMode,
     call::Call,
-    direct,
     error::{Result, S3Error},
     metadata::{self, Metadata, TAGGING},
     multipart::single_part,
@@ -23,10 +18,7 @@ use crate::{
         digest::{Content, Digests},
     },
     response::Outcome,
-    writes::{
-        destination::Destination, origin_key::OriginKey, reservation::Reservation,
-        through::Through, write_back,
-    },
+    writes::{destination::Destination, origin_key::OriginKey, through::Through, write_back},
     xml::Xml,
 };
 
@@ -99,49 +91,36 @@ pub(crate) fn refuse_tags(call: &Call) -> Result<()> {
 pub(crate) async fn object(
     call: &Call,
     destination: Destination,
-    mut content: Content,
+    content: Content,
     mut metadata: Metadata,
     finish: impl FnOnce(Digests) -> Result<Digests>,
 ) -> Result<Stored> {
-    let key = match destination {
-        Destination::Bucket(key) | Destination::Directory(key) => key,
-        // The metadata of a copy is its source's, which the admission has not seen.
-        Destination::Backlog(Reservation { key, .. })
-            if call.request.method == Method::PUT && metadata.may_be_refused_by(&key) =>
-        {
-            key
+    let destination = match destination.for_metadata(call, &metadata) {
+        Destination::Bucket(key) | Destination::Directory(key) => {
+            return Box::pin(object_at_origin(call, key, content, &metadata)).await;
         }
-        Destination::Cache | Destination::Backlog(_) => {
-            let options = options(call).await?;
-            let key = call.stored_key();
-            match (
-                send(call, &call.services.objects, &key, content).await?,
-                destination,
-            ) {
-                (Attempt::Sent(sent), destination) => {
-                    if matches!(destination, Destination::Backlog(_)) {
-                        metadata.add(UNFLUSHED, write_back::order(call));
-                    }
-                    let stored = sent.commit(call, metadata, finish, &options).await?;
-                    // The entry has the room now.
-                    drop(destination);
-                    let stored = stored.ok_or_else(|| condition_failed(call))?;
-                    write_back::until_safe(call, &key, stored.version).await?;
-                    return Ok(stored);
-                }
-                // The request of a completion cannot carry the bytes to the origin.
-                (Attempt::NoRoom(unread), Destination::Backlog(reservation))
-                    if call.request.method == Method::PUT =>
-                {
-                    direct::require_body(call)?;
-                    content = unread;
-                    reservation.key
-                }
-                (Attempt::NoRoom(_), _) => return Err(no_room(call)),
-            }
+        pool => pool,
+    };
+    let options = options(call).await?;
+    let key = call.stored_key();
+    let sent = match send(call, &call.services.objects, &key, content).await? {
+        Attempt::Sent(sent) => sent,
+        Attempt::NoRoom(unread) => {
+            let key = destination
+                .without_room(call)?
+                .ok_or_else(|| no_room(call))?;
+            return Box::pin(object_at_origin(call, key, unread, &metadata)).await;
         }
     };
-    Box::pin(object_at_origin(call, key, content, &metadata)).await
+    if matches!(destination, Destination::Backlog(_)) {
+        metadata.add(UNFLUSHED, write_back::order(call));
+    }
+    let stored = sent.commit(call, metadata, finish, &options).await?;
+    // The entry has the room now.
+    drop(destination);
+    let stored = stored.ok_or_else(|| condition_failed(call))?;
+    write_back::until_safe(call, &key, stored.version).await?;
+    Ok(stored)
 }
 
 pub(crate) async fn object_at_origin(
@@ -261,7 +240,7 @@ fn too_large(limit: u64) -> S3Error {
 
 /// Converts the error of a write.
 pub(crate) async fn explain(call: &Call, error: Error) -> S3Error {
-    if matches!(&error, Error::Refused(reason) if reason == TOO_LARGE) {
+    if matches!(error, Error::Refused(Refusal::TooLarge)) {
         return match call.services.objects.leader().fetch_status().await {
             Ok(status) if status.max_object_bytes != MAX_VALUE_BYTES => {
                 too_large(status.max_object_bytes)
