@@ -2,7 +2,7 @@
 
 use std::{borrow::Cow, error, fmt, io};
 
-use infinicache_engine::Error as EngineError;
+use infinicache_engine::{Error as EngineError, Refusal};
 
 /// An error from a cache operation.
 ///
@@ -208,13 +208,8 @@ fn kind(error: &EngineError) -> ErrorKind {
             ErrorKind::Unreachable
         }
         EngineError::TimedOut(_) => ErrorKind::TimedOut,
-        EngineError::Refused(text) => {
-            let word = text.split(' ').next().unwrap_or_default();
-            match word {
-                "NOAUTH" | "WRONGPASS" | "NOPERM" => ErrorKind::Unauthorized,
-                _ => ErrorKind::InvalidInput,
-            }
-        }
+        EngineError::Refused(Refusal::Unauthorized(_)) => ErrorKind::Unauthorized,
+        EngineError::Refused(_) => ErrorKind::InvalidInput,
         EngineError::Io(_) => ErrorKind::Io,
         EngineError::Protocol(_) => ErrorKind::Protocol,
     }
@@ -304,9 +299,11 @@ mod tests {
 
     #[test]
     fn auth_errors_map_to_unauthorized() {
-        let refused = |text: &str| Error::from_engine(EngineError::Refused(text.into())).kind();
-        assert_eq!(refused("NOAUTH log in"), ErrorKind::Unauthorized);
-        assert_eq!(refused("NOPERM not yours"), ErrorKind::Unauthorized);
-        assert_eq!(refused("syntax error"), ErrorKind::InvalidInput);
+        let kind = |refusal| Error::from_engine(EngineError::Refused(refusal)).kind();
+        assert_eq!(
+            kind(Refusal::Unauthorized("NOAUTH log in".into())),
+            ErrorKind::Unauthorized
+        );
+        assert_eq!(kind(Refusal::UnknownOption), ErrorKind::InvalidInput);
     }
 }

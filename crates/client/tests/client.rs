@@ -12,6 +12,7 @@ use futures_util::future::join_all;
 use infinicache_client::{Client, ClientOptions, Error, ErrorKind, PutOptions};
 use infinicache_engine::retry_pauses;
 use infinicache_remote::{ProxyOptions, ProxySet};
+use infinicache_wire::listing::ListRequest;
 use proxy::{FakeProxy, LEASE_OFFSET};
 use support::{Behavior, FakePool, stripe, value};
 use tokio::{
@@ -584,4 +585,22 @@ async fn connect_fails_without_a_reachable_proxy() {
     assert_eq!(unreachable.kind(), ErrorKind::Unreachable);
     let source = unreachable.source().map(ToString::to_string);
     assert!(source.unwrap().contains("refused"));
+}
+
+#[tokio::test]
+async fn a_request_is_not_sent_to_a_leader_that_lists_no_capability_for_it() {
+    for (listed, sent) in [("compose", 0), ("ordered-keys", 1)] {
+        let proxy = FakeProxy::start(FakePool::new("4+2", 1)).await;
+        proxy.list_capabilities(&[listed]);
+        // An older leader may have taken over since the list was read.
+        proxy.refuse("IC.KEYS", "ERR unknown command 'IC.KEYS'");
+        let addresses = vec![proxy.address().parse().unwrap()];
+        let proxies = ProxySet::connect(addresses, ProxyOptions::default(), None, 1 << 20);
+        let proxies = proxies.await.unwrap();
+
+        let listing = proxies.all()[0].list_keys(&ListRequest::default()).await;
+
+        assert!(listing.unwrap_err().to_string().contains("too old"));
+        assert_eq!(proxy.received("IC.KEYS").len(), sent);
+    }
 }

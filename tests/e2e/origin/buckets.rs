@@ -204,7 +204,7 @@ async fn listing_head_and_get_agree_and_follow_the_origin() {
     for (prefix, text) in [("denied/", "403"), ("missing/", "does not exist")] {
         let listed = list(&client, prefix, "/").await;
         assert!(
-            matches!(&listed, Err(Error::Refused(it)) if it.contains(text)),
+            matches!(&listed, Err(Error::Refused(it)) if it.to_string().contains(text)),
             "{listed:?}"
         );
     }

@@ -54,9 +54,11 @@
 //! remain), `TRYAGAIN` (the pool is temporarily unavailable), `NOWRITE` (the write is unknown or
 //! was aborted) and `ERR` (anything else).
 
+mod capabilities;
 mod command;
 mod verb;
 
+pub use capabilities::{Capabilities, Capability};
 pub use command::{CommandError, ControlCommand};
 pub use verb::Verb;
 

@@ -157,9 +157,9 @@ impl Put {
             } else {
                 "only a --bucket with write=through or write=back can write to it"
             };
-            bail!(Error::Refused(format!(
-                "the key belongs to an origin, and {reason}"
-            )));
+            bail!(Error::Refused(
+                format!("the key belongs to an origin, and {reason}").into()
+            ));
         }
         if let Input::Directory(tree) = &input {
             self.check_room(&room, &key, tree)?;

@@ -104,7 +104,7 @@ async fn look_up_values(proxies: &ProxySet, keys: &[Bytes]) -> Result<Files> {
                         bail!(Error::Refused(format!(
                             "{} has an origin, and listing that requires a user with all keys and INFO",
                             Key::from_bytes(&key[..])
-                        )))
+                        ).into()))
                     }
                     Ok(Some(value)) => Some(value.located().size),
                     Ok(None) => continue,

@@ -175,7 +175,10 @@ impl Dialer {
         }
         let s3_port = reply.strip_prefix(PORT_PREFIX);
         let s3_port = s3_port.and_then(|port| port.parse().ok());
-        if s3_port.is_some() || reply == port_reply(None) || reply.starts_with("ERR unknown") {
+        if s3_port.is_some()
+            || reply == port_reply(None)
+            || infinicache_remote::is_unknown_request(reply)
+        {
             return Ok(Some(Server::Older { api, s3_port }));
         }
         let kind = match reply.split(' ').next() {

@@ -133,6 +133,13 @@ impl FakeProxy {
         self.script("IC.LOCATE", document(&located(found)));
     }
 
+    /// Lists no capabilities but these in the reply to the next `IC.NODES`.
+    pub(crate) fn list_capabilities(&self, capabilities: &[&str]) {
+        let mut status = serde_json::to_value(self.view()).unwrap();
+        status["capabilities"] = capabilities.into();
+        self.script("IC.NODES", document(&status));
+    }
+
     fn script(&self, command: &'static str, answer: BytesFrame) {
         self.0.scripted.lock().unwrap().push_back((command, answer));
     }

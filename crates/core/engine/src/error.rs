@@ -1,6 +1,8 @@
 //! The engine's error type, with one variant for each way in which a caller can react.
 
-use std::{borrow::Cow, convert::Infallible, io};
+use std::{borrow::Cow, convert::Infallible, io, net::SocketAddr};
+
+use infinicache_wire::{compose::TOO_LARGE, front::REDIRECT};
 
 // These messages are sent in Redis error replies and parsed by `infinicache-remote`, including
 // older versions of it: keep the `timed out: ` prefix and the order of the numbers in `Lost`.
@@ -26,7 +28,7 @@ pub enum Error {
     NoWrite,
     /// The proxy rejected the request. Retrying will not help.
     #[error("refused: {0}")]
-    Refused(String),
+    Refused(Refusal),
     /// The operation timed out. Retrying may help.
     #[error("timed out: {0}")]
     TimedOut(Cow<'static, str>),
@@ -49,6 +51,54 @@ pub enum Error {
     /// The peer violated the protocol.
     #[error("protocol violation: {0}")]
     Protocol(String),
+}
+
+/// The reason why a request was refused. Its text is that of the error reply, which released processes compare.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Refusal {
+    /// The peer does not know the command. This has the text of its reply.
+    #[error("{0}")]
+    UnknownCommand(String),
+    /// The peer does not know one of the options.
+    #[error("syntax error")]
+    UnknownOption,
+    /// The value exceeds the maximum size.
+    #[error("{TOO_LARGE}")]
+    TooLarge,
+    /// The peer is a follower, and this is the leader's address.
+    #[error("{REDIRECT} {0}")]
+    Redirect(SocketAddr),
+    /// The credentials are missing or wrong, or do not allow the request. This has the whole reply.
+    #[error("{0}")]
+    Unauthorized(String),
+    /// The peer speaks the Redis protocol, but is no cache.
+    #[error("the server is a plain Redis, not infinicache")]
+    PlainRedis,
+    /// Any reason that only a person can act on.
+    #[error("{0}")]
+    Other(String),
+}
+
+impl Error {
+    /// Returns whether the peer does not know the request's command, or one of its options.
+    pub fn is_unsupported(&self) -> bool {
+        matches!(
+            self,
+            Self::Refused(Refusal::UnknownCommand(_) | Refusal::UnknownOption)
+        )
+    }
+}
+
+impl From<String> for Refusal {
+    fn from(reason: String) -> Self {
+        Self::Other(reason)
+    }
+}
+
+impl From<&str> for Refusal {
+    fn from(reason: &str) -> Self {
+        Self::Other(reason.into())
+    }
 }
 
 impl From<Infallible> for Error {

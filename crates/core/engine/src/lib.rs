@@ -39,7 +39,7 @@ pub mod write;
 
 pub use adaptive_timeout::AdaptiveTimeout;
 pub use budget::{Budget, Reservation};
-pub use error::Error;
+pub use error::{Error, Refusal};
 pub use hot_cache::{HotCache, HotCacheStats};
 pub use infinicache_erasure::Code;
 pub use infinicache_wire::{Condition, Expiry, Version, WriteOptions};

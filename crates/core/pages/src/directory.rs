@@ -8,7 +8,7 @@ use futures_util::{
     future::BoxFuture,
     stream::{self, BoxStream},
 };
-use infinicache_engine::{Error, Pool, Reader};
+use infinicache_engine::{Error, Pool, Reader, Refusal};
 use infinicache_wire::pages::{Intent, Record};
 
 /// The bytes of a range as an origin or the backing store sends them.
@@ -28,7 +28,7 @@ pub enum PageError {
     Changed,
     /// The origin rejected the request. Retrying will not help.
     #[error("{0}")]
-    Refused(String),
+    Refused(Refusal),
     /// The origin or the backing store is unavailable, and has been retried already.
     #[error("{0}")]
     Unavailable(String),

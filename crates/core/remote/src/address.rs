@@ -262,7 +262,7 @@ impl TryFrom<&str> for Address {
         let refused = |why| {
             // Keep anything that may be a password out of the error message.
             let shown = text.rsplit('@').next().unwrap_or_default();
-            Error::Refused(format!("address {shown:?}: {why}"))
+            Error::Refused(format!("address {shown:?}: {why}").into())
         };
         text.parse().map_err(|why: ParseAddressError| refused(why))
     }
@@ -415,7 +415,7 @@ mod tests {
             let Err(Error::Refused(message)) = Address::try_from(text) else {
                 panic!("{text:?}")
             };
-            assert!(!message.contains("secret"), "{message}");
+            assert!(!message.to_string().contains("secret"), "{message}");
         }
     }
 

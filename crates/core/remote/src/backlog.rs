@@ -1,17 +1,14 @@
 //! Asks the leader about the [backlog](infinicache_wire::write_back) of a write-back bucket.
 
 use bytes::Bytes;
-use infinicache_engine::Error;
+use infinicache_engine::{Error, Refusal};
 use infinicache_wire::{
     Version,
-    control::ControlCommand,
+    control::{Capability, ControlCommand},
     write_back::{BacklogReply, BacklogRequest, Claim, Hold, Purpose},
 };
 
-use crate::{
-    error_reply::{is_syntax_error, is_unknown_command, leader_too_old},
-    leader_client::LeaderClient,
-};
+use crate::leader_client::LeaderClient;
 
 impl LeaderClient {
     /// Reserves room in the backlog of `key`. A leader without reservations only checks for room.
@@ -20,9 +17,9 @@ impl LeaderClient {
     ///
     /// Fails if the request does.
     pub async fn reserve_backlog(&self, key: &Bytes, claim: Claim) -> Result<BacklogReply, Error> {
-        match self.backlog(key, BacklogRequest::Reserve(claim)).await {
-            Err(error) if is_syntax_error(&error) => {}
-            reply => return reply,
+        let reserving = self.backlog(key, BacklogRequest::Reserve(claim));
+        if let Some(reply) = self.if_capable(Capability::Reservations, reserving).await? {
+            return Ok(reply);
         }
         let request = match claim.purpose {
             Purpose::Through => return Ok(BacklogReply::Declined),
@@ -48,12 +45,13 @@ impl LeaderClient {
             id: claim.id,
             since,
         };
-        match self.backlog(key, request).await {
-            Ok(BacklogReply::Held(hold)) => Ok(Some(hold)),
-            Err(error) if is_syntax_error(&error) => {
-                self.reserve_backlog(key, claim).await.map(|_| None)
-            }
-            reply => reply.map(|_| None),
+        match self
+            .if_capable(Capability::Holds, self.backlog(key, request))
+            .await?
+        {
+            Some(BacklogReply::Held(hold)) => Ok(Some(hold)),
+            Some(_) => Ok(None),
+            None => self.reserve_backlog(key, claim).await.map(|_| None),
         }
     }
 
@@ -67,14 +65,13 @@ impl LeaderClient {
         key: &Bytes,
         version: Option<Version>,
     ) -> Result<BacklogReply, Error> {
+        let deleting = self.backlog(key, BacklogRequest::DeleteUnordered(version));
         match self
-            .backlog(key, BacklogRequest::DeleteUnordered(version))
-            .await
+            .if_capable(Capability::UnorderedDeletes, deleting)
+            .await?
         {
-            Err(error) if is_syntax_error(&error) => {
-                self.backlog(key, BacklogRequest::Delete(version)).await
-            }
-            reply => reply,
+            Some(reply) => Ok(reply),
+            None => self.backlog(key, BacklogRequest::Delete(version)).await,
         }
     }
 
@@ -93,16 +90,29 @@ impl LeaderClient {
             request,
             BacklogRequest::List { .. } | BacklogRequest::GiveUp { .. }
         );
-        match self
-            .control()
-            .query(&ControlCommand::Backlog { key, request })
-            .await
-        {
-            Err(error) if is_unknown_command(&error) => Ok(BacklogReply::Declined),
-            Err(error) if is_about_single_writes && is_syntax_error(&error) => {
-                Err(leader_too_old("list or give up single writes"))
+        let asking = async {
+            if self.lacks(Capability::Backlog) {
+                return Ok(BacklogReply::Declined);
             }
-            reply => reply,
+            // Not by `if_capable`: an unknown option must reach the callers that have a fallback for it.
+            match self
+                .control()
+                .query(&ControlCommand::Backlog { key, request })
+                .await
+            {
+                Err(Error::Refused(Refusal::UnknownCommand(_))) => Ok(BacklogReply::Declined),
+                reply => reply,
+            }
+        };
+        if is_about_single_writes {
+            return self
+                .require(
+                    Capability::Decisions,
+                    "list or give up single writes",
+                    asking,
+                )
+                .await;
         }
+        asking.await
     }
 }

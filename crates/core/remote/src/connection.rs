@@ -18,8 +18,6 @@ use tokio::{
     task::unconstrained,
 };
 
-use crate::error_reply::TOO_MANY_CLIENTS;
-
 /// The maximum reply size in bytes, enough for a thousand keys of the maximum length.
 const MAX_REPLY_BYTES: usize = 256 << 20;
 
@@ -198,10 +196,10 @@ async fn receive(reader: &mut MaybeTlsReader, buffer: &mut BytesMut) -> io::Resu
         let invalid = |error| io::Error::new(io::ErrorKind::InvalidData, error);
         match taken.map_err(invalid)? {
             // It is no reply: the server has not read the request.
-            Some(BytesFrame::Error(text)) if &*text == TOO_MANY_CLIENTS => {
+            Some(BytesFrame::Error(text)) if &*text == crate::released::TOO_MANY_CLIENTS => {
                 return Err(io::Error::new(
                     io::ErrorKind::ResourceBusy,
-                    TOO_MANY_CLIENTS,
+                    crate::released::TOO_MANY_CLIENTS,
                 ));
             }
             Some(reply) => return Ok(reply),

@@ -185,10 +185,9 @@ impl Connector {
             let is_proven =
                 matches!(&reply, BytesFrame::BulkString(it) if front::verify_leader(secret, it));
             if binding.is_some() && !is_proven {
-                return Err(Error::Refused(format!(
-                    "{} did not prove the pool secret",
-                    self.address
-                )));
+                return Err(Error::Refused(
+                    format!("{} did not prove the pool secret", self.address).into(),
+                ));
             }
         } else if binding.is_some() {
             return Err(Error::Refused(
@@ -333,6 +332,8 @@ impl Pause {
 
 #[cfg(test)]
 mod tests {
+    use infinicache_engine::Refusal;
+
     use super::*;
 
     #[test]
@@ -411,7 +412,9 @@ mod tests {
         for user in ["", "me"] {
             assert!(authenticate(user, b"+OK\r\n").await.is_ok());
             let refused = authenticate(user, b"-WRONGPASS invalid\r\n").await;
-            assert!(matches!(refused, Err(Error::Refused(why)) if why.contains("WRONGPASS")));
+            assert!(
+                matches!(refused, Err(Error::Refused(Refusal::Unauthorized(why))) if why.contains("WRONGPASS"))
+            );
             let closed = authenticate(user, b"").await;
             assert!(matches!(closed, Err(Error::Connection { .. })));
         }

@@ -14,9 +14,7 @@ use tracing::debug;
 use crate::{
     connection::{Connection, Owner},
     endpoint::Endpoint,
-    error_reply::{
-        Interruption, TOO_MANY_CLIENTS, duplicate, explain_unknown_command, parse_error_reply,
-    },
+    error_reply::{Interruption, duplicate, parse_error_reply},
     idle_connections::{IdleConnections, Pooled},
     releases::{Releases, Sending},
 };
@@ -197,7 +195,7 @@ impl Control {
                 }
                 Ok(Err(error)) if error.kind() == io::ErrorKind::ResourceBusy => {
                     drop(in_use);
-                    let error = parse_error_reply(TOO_MANY_CLIENTS);
+                    let error = parse_error_reply(crate::released::TOO_MANY_CLIENTS);
                     used = Some(self.queue(error).await?);
                 }
                 // The peer may have just closed the idle connection. Retry once on a new one.
@@ -257,7 +255,13 @@ impl Control {
                 .endpoint
                 .configured()
                 .setup_command(&mut connection, &select);
-            let explain = |error| explain_unknown_command(error, "serve hidden databases");
+            let explain = |error: Error| {
+                if error.is_unsupported() {
+                    crate::error_reply::leader_too_old("serve hidden databases")
+                } else {
+                    error
+                }
+            };
             selecting.await.map_err(explain)?;
         }
         Ok(connection)

@@ -142,7 +142,7 @@ impl Endpoint {
                     self.configured
                         .for_replica(self.configured.address().into()),
                 );
-                return Err(Error::Unreachable(reason));
+                return Err(Error::Unreachable(reason.to_string()));
             }
             entered => entered?,
         };

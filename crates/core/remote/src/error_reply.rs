@@ -2,59 +2,17 @@
 
 use std::{io, net::SocketAddr};
 
-use infinicache_engine::Error;
+use infinicache_engine::{Error, Refusal};
 use infinicache_wire::front;
 use infinicache_wire::pages::UPSTREAM;
 use redis_protocol::resp2::types::{BytesFrame, Resp2Frame};
 use serde::de::DeserializeOwned;
 
-/// The reason given when a server does not know the `IC.*` commands.
-const PLAIN_REDIS: &str = "the server is a plain Redis, not infinicache";
-
-/// Redis's reply to a connection beyond its limit, which has no prefix of its own.
-pub(crate) const TOO_MANY_CLIENTS: &str = "ERR max number of clients reached";
-
-/// Returns the error for a server that speaks the Redis protocol but is not infinicache.
-pub(crate) fn plain_redis() -> Error {
-    Error::Refused(PLAIN_REDIS.into())
-}
-
-/// Returns whether `error` was created by [`plain_redis`].
-pub(crate) fn is_plain_redis(error: &Error) -> bool {
-    matches!(error, Error::Refused(reason) if reason == PLAIN_REDIS)
-}
-
-/// Returns whether `error` is Redis's reply to an unknown option, which has no prefix of its own.
-pub(crate) fn is_syntax_error(error: &Error) -> bool {
-    matches!(error, Error::Refused(reason) if reason == "syntax error")
-}
+use crate::released;
 
 /// Returns the error for a leader that lacks a feature. `action` completes "too old to".
 pub(crate) fn leader_too_old(action: &str) -> Error {
-    Error::Refused(format!(
-        "the leader is too old to {action}; upgrade all proxies"
-    ))
-}
-
-/// Returns whether `error` is Redis's reply to an unknown command, which has no prefix of its own.
-pub(crate) fn is_unknown_command(error: &Error) -> bool {
-    matches!(error, Error::Refused(reason) if reason.starts_with("unknown command "))
-}
-
-/// Replaces the reply to an unknown command by [`leader_too_old`].
-pub(crate) fn explain_unknown_command(error: Error, action: &str) -> Error {
-    if is_unknown_command(&error) {
-        return leader_too_old(action);
-    }
-    error
-}
-
-/// Returns whether an `ERR` reply rejects `IC.NODES` as unknown. Every release of infinicache has
-/// that command, while an older one may lack other `IC.*` commands.
-fn rejects_our_command(reply: &str) -> bool {
-    // Redis quotes the name with backticks before version 7.
-    let name = reply.strip_prefix("unknown command ");
-    name.is_some_and(|name| name.trim_start_matches(['\'', '`']).starts_with("IC.NODES"))
+    Error::Refused(format!("the leader is too old to {action}; upgrade all proxies").into())
 }
 
 /// Parses an error reply, classifying it by its prefix.
@@ -76,9 +34,11 @@ pub(crate) fn parse_error_reply(text: &str) -> Error {
         UPSTREAM => Error::Unreachable(rest.into()),
         "INDOUBT" => Error::TimedOut(rest.to_owned().into()),
         "NOWRITE" => Error::NoWrite,
-        "ERR" if text == TOO_MANY_CLIENTS => Error::Unreachable(rest.into()),
-        "ERR" if rejects_our_command(rest) => plain_redis(),
-        "ERR" => Error::Refused(rest.into()),
+        "NOAUTH" | "WRONGPASS" | "NOPERM" => Error::Refused(Refusal::Unauthorized(text.into())),
+        "ERR" => released::parse(rest),
+        front::REDIRECT if let Ok(leader) = rest.trim().parse() => {
+            Error::Refused(Refusal::Redirect(leader))
+        }
         _ => Error::Refused(text.into()),
     }
 }
@@ -157,7 +117,7 @@ pub(crate) fn duplicate(error: &Error) -> Error {
 /// Returns the leader's address if `error` is a redirect from a follower.
 pub fn redirection(error: &Error) -> Option<SocketAddr> {
     match error {
-        Error::Refused(text) => text.strip_prefix(front::REDIRECT)?.trim().parse().ok(),
+        Error::Refused(Refusal::Redirect(leader)) => Some(*leader),
         _ => None,
     }
 }
@@ -182,6 +142,30 @@ mod tests {
     use super::*;
 
     #[test]
+    fn access_errors_are_unauthorized() {
+        for reply in ["NOAUTH log in", "WRONGPASS no", "NOPERM not yours"] {
+            let error = parse_error_reply(reply);
+            assert!(matches!(error, Error::Refused(Refusal::Unauthorized(text)) if text == reply));
+        }
+    }
+
+    #[test]
+    fn typed_refusals_keep_the_text_of_their_replies() {
+        for reply in [
+            "ERR syntax error",
+            "ERR unknown command 'IC.LATER'",
+            "ERR string exceeds maximum allowed size (max-object-bytes)",
+        ] {
+            let error = parse_error_reply(reply);
+            assert!(
+                !matches!(error, Error::Refused(Refusal::Other(_))),
+                "{reply}"
+            );
+            assert_eq!(format_error_reply(&error), reply);
+        }
+    }
+
+    #[test]
     fn unknown_ic_nodes_means_plain_redis() {
         for (reply, expected) in [
             (
@@ -200,7 +184,10 @@ mod tests {
             ("NOAUTH Authentication required.", false),
         ] {
             assert_eq!(
-                is_plain_redis(&parse_error_reply(reply)),
+                matches!(
+                    parse_error_reply(reply),
+                    Error::Refused(Refusal::PlainRedis)
+                ),
                 expected,
                 "{reply}"
             );
@@ -233,11 +220,12 @@ mod tests {
         let leader = redirection(&parse_error_reply("REDIRECT 10.0.0.7:6379"));
         assert_eq!(leader, Some(([10, 0, 0, 7], 6379).into()));
         assert_eq!(redirection(&parse_error_reply("ERR REDIRECT")), None);
+        assert!(matches!(
+            parse_error_reply("ERR syntax error"),
+            Error::Refused(Refusal::UnknownOption)
+        ));
         assert!(
-            matches!(parse_error_reply("ERR syntax error"), Error::Refused(why) if why == "syntax error")
-        );
-        assert!(
-            matches!(parse_error_reply("WRONGTYPE x"), Error::Refused(why) if why == "WRONGTYPE x")
+            matches!(parse_error_reply("WRONGTYPE x"), Error::Refused(Refusal::Other(why)) if why == "WRONGTYPE x")
         );
     }
 }

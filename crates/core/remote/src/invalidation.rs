@@ -3,14 +3,11 @@
 use bytes::Bytes;
 use infinicache_engine::Error;
 use infinicache_wire::{
-    control::ControlCommand,
+    control::{Capability, ControlCommand},
     pages::{Adoption, FetchRequest},
 };
 
-use crate::{
-    control::Repeat, error_reply::is_unknown_command, leader_client::LeaderClient,
-    page_write::fetch_command,
-};
+use crate::{control::Repeat, leader_client::LeaderClient, page_write::fetch_command};
 
 impl LeaderClient {
     /// Drops the cached version of a key that has an origin, or its remembered miss. Once this has
@@ -60,9 +57,8 @@ impl LeaderClient {
     pub async fn revalidate(&self, key: &Bytes) -> Result<(), Error> {
         self.forget_lease(key);
         let command = ControlCommand::Revalidate { key: key.clone() };
-        match self.control().execute(&command).await {
-            Err(error) if is_unknown_command(&error) => Ok(()),
-            result => result,
-        }
+        self.if_capable(Capability::Revalidate, self.control().execute(&command))
+            .await
+            .map(drop)
     }
 }

@@ -6,6 +6,7 @@
 //! - `locate` and `located_value`: locate values, and hold their routes and read leases.
 //! - `pool`: opens and commits writes, and implements [`Pool`](infinicache_engine::Pool).
 
+mod capabilities;
 mod compose;
 mod delegate;
 pub(crate) mod holder;
@@ -24,12 +25,12 @@ use std::{
 };
 
 use bytes::Bytes;
-use infinicache_engine::{Budget, Error, HotCache, LatencyTracker};
+use infinicache_engine::{Budget, Error, HotCache, LatencyTracker, Refusal};
 use infinicache_host::{boxed, clock, hash::HashMap, random, task, watch};
 use infinicache_socket::{local::LocalPort, tls::TlsClient};
 use infinicache_wire::{
     Attributes, HiddenDatabase, Secret, Version, WriteId,
-    control::{AnonymousAccess, ControlCommand, PoolStatus},
+    control::{AnonymousAccess, Capabilities, ControlCommand, PoolStatus},
 };
 use parking_lot::Mutex;
 use tokio::{runtime::Handle, sync::Semaphore};
@@ -44,7 +45,6 @@ use crate::{
     direct::{Direct, Registration, node_links::NodeLinks},
     encryption::PeerEncryption,
     endpoint::Endpoint,
-    error_reply::plain_redis,
     lease_table::{LeaseScope, LeasedKey},
     pool_status::StatusCache,
     recent::RecentReads,
@@ -130,6 +130,8 @@ struct Inner {
     relay: Arc<Relay>,
     direct: Option<Arc<Direct>>,
     view: StatusCache,
+    /// What the leader of the last status can do.
+    capabilities: Mutex<Capabilities>,
     budget: Budget,
     hot_cache: Option<HotCache>,
     latencies: LatencyTracker,
@@ -240,6 +242,7 @@ impl LeaderClient {
                 .is_direct
                 .then(|| Direct::new(head_start, must_encrypt)),
             view: StatusCache::default(),
+            capabilities: Mutex::default(),
             budget,
             hot_cache: options.hot_cache.clone(),
             latencies: LatencyTracker::default(),
@@ -353,11 +356,19 @@ impl LeaderClient {
     /// Fetches and caches the pool's status.
     #[boxed]
     pub async fn fetch_status(&self) -> Result<Arc<PoolStatus>, Error> {
-        let fetched = self
-            .control()
-            .query(&ControlCommand::Nodes)
-            .await
-            .map(Arc::new);
+        #[derive(serde::Deserialize)]
+        struct Reply {
+            #[serde(flatten)]
+            status: PoolStatus,
+            #[serde(flatten)]
+            capabilities: Capabilities,
+        }
+
+        let reply = self.control().query::<Reply>(&ControlCommand::Nodes).await;
+        let fetched = reply.map(|reply| {
+            *self.0.capabilities.lock() = reply.capabilities;
+            Arc::new(reply.status)
+        });
         if let Ok(status) = &fetched {
             self.control().endpoint().learn(status);
         }
@@ -425,7 +436,7 @@ impl LeaderClient {
         let has = |field| info.lines().any(|line| line.starts_with(field));
         // A hibernating cache reports neither of these fields.
         if has("process_id:") && !has("infinicache_version:") {
-            return Err(plain_redis());
+            return Err(Error::Refused(Refusal::PlainRedis));
         }
         Ok(())
     }

@@ -13,7 +13,7 @@
 //! - `write_batch` and `interrupted_write`: writes that share round trips, or meet a failover;
 //! - `pool_status`: the cached pool status, and placement proposals;
 //! - `proxies` and `hash_ring`: sharding keys over several proxies;
-//! - `command`, `key_command`, `control`, `releases`, `connection`, `error_reply`: requests and
+//! - `command`, `key_command`, `control`, `releases`, `connection`, `error_reply`, `released`: requests and
 //!   replies in the Redis protocol;
 //! - `direct`, `peer` and `relay`: the links that carry units, directly or through the proxy;
 //! - `value_reader` and `located_reader`: the resumable reader, and one attempt of it;
@@ -62,6 +62,7 @@ mod pool_status;
 mod proxies;
 mod recent;
 mod relay;
+mod released;
 mod releases;
 mod stat;
 mod streamed_reply;
@@ -84,6 +85,7 @@ pub use key_command::Overwrite;
 pub use lookup::Found;
 pub use paged_value::FindLeader;
 pub use proxies::ProxySet;
+pub use released::is_unknown_request;
 pub use stat::{ChunkStat, Stat};
 pub use supplied_object::{SuppliedObject, Supplier};
 pub use transfers::WorkerConnection;

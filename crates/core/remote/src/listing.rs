@@ -2,16 +2,12 @@
 
 use infinicache_engine::Error;
 use infinicache_wire::{
-    control::ControlCommand,
+    control::{Capability, ControlCommand},
     listing::{ListPage, ListRequest},
 };
 use redis_protocol::resp2::types::BytesFrame;
 
-use crate::{
-    control::Repeat,
-    error_reply::{explain_unknown_command, unexpected},
-    leader_client::LeaderClient,
-};
+use crate::{control::Repeat, error_reply::unexpected, leader_client::LeaderClient};
 
 impl LeaderClient {
     /// Returns a page of keys. It reflects every write and delete that was acknowledged before the
@@ -39,11 +35,14 @@ impl LeaderClient {
     async fn list(&self, request: &ListRequest, cached: bool) -> Result<ListPage, Error> {
         let request = Box::new(request.clone());
         let command = ControlCommand::Keys { request, cached }.encode();
-        match self.control().request(Repeat::Harmless, command).await {
-            Ok(BytesFrame::BulkString(page)) => ListPage::decode(page)
+        let listing = self.control().request(Repeat::Harmless, command);
+        match self
+            .require(Capability::OrderedKeys, "list keys in order", listing)
+            .await?
+        {
+            BytesFrame::BulkString(page) => ListPage::decode(page)
                 .ok_or_else(|| Error::Protocol("malformed page of keys".into())),
-            Ok(other) => Err(unexpected(&other)),
-            Err(error) => Err(explain_unknown_command(error, "list keys in order")),
+            other => Err(unexpected(&other)),
         }
     }
 }

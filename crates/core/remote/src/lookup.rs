@@ -9,7 +9,7 @@
 use std::{mem, ops::Range, sync::Arc};
 
 use bytes::Bytes;
-use infinicache_engine::{Error, Holders, Pool, Reservation, read::stripe_memory};
+use infinicache_engine::{Error, Holders, Pool, Refusal, Reservation, read::stripe_memory};
 use infinicache_erasure::Geometry;
 use infinicache_host::{boxed, clock};
 use infinicache_wire::{
@@ -22,7 +22,7 @@ use crate::{
     connection::Owner,
     control::Repeat,
     direct::EarlyReads,
-    error_reply::{document, is_syntax_error},
+    error_reply::document,
     leader_client::{LeaderClient, located_value::LocatedValue},
     recent::{Hint, Location},
 };
@@ -262,7 +262,7 @@ impl LeaderClient {
                 Ok(located) => (located, owner),
                 Err(error) => return Some(Err(error)),
             },
-            Err(error) if is_syntax_error(&error) => {
+            Err(Error::Refused(Refusal::UnknownOption)) => {
                 // The next attempt asks for no lease, which may be all that the leader lacks.
                 if plan.holder.is_none() {
                     self.stop_using_pages();

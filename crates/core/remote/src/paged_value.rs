@@ -221,7 +221,7 @@ impl Directory for RemoteDirectory {
                 // Without the pool secret, this process may read pages but not store them.
                 Err(PageError::Refused(reason)) if can_fetch => {
                     shared.has_fetch_failed.store(true, Relaxed);
-                    Err(PageError::Interrupted(reason))
+                    Err(PageError::Interrupted(reason.to_string()))
                 }
                 found => found,
             }

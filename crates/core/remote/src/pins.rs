@@ -92,7 +92,9 @@ impl LeaderClient {
         let text = Bytes::from(serde_json::to_vec(pins).expect("pins are serializable"));
         if pins.len() > MAX_PINS || text.len() as u64 > MAX_LIST_BYTES {
             let limits = format!("{MAX_PINS} pins, whose list has {MAX_LIST_BYTES} bytes");
-            return Err(Error::Refused(format!("a cache can have at most {limits}")));
+            return Err(Error::Refused(
+                format!("a cache can have at most {limits}").into(),
+            ));
         }
         let options = WriteOptions {
             condition: version.is_none().then_some(Condition::Absent),

@@ -3,14 +3,13 @@
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
-use infinicache_engine::{Budget, Error};
+use infinicache_engine::{Budget, Error, Refusal};
 use infinicache_host::{boxed, task};
 use infinicache_socket::tls::TlsClient;
 use infinicache_wire::control::PoolStatus;
 
 use crate::{
     address::Address,
-    error_reply::is_plain_redis,
     hash_ring::HashRing,
     leader_client::{LeaderClient, ProxyOptions},
 };
@@ -83,10 +82,10 @@ impl ProxySet {
         let views = join_all(proxies.iter().map(LeaderClient::fetch_status)).await;
         // Even one is fatal: `SCAN` and `DEL` would succeed there, on another application's keys.
         for (proxy, view) in proxies.iter().zip(&views) {
-            if view.as_ref().is_err_and(is_plain_redis) {
+            if matches!(view, Err(Error::Refused(Refusal::PlainRedis))) {
                 let address = proxy.address();
                 let reason = format!("{address} is a plain Redis server, not infinicache");
-                return Err(Error::Refused(reason));
+                return Err(Error::Refused(reason.into()));
             }
         }
         if views.iter().all(Result::is_err) {
@@ -154,5 +153,5 @@ impl ProxySet {
 async fn tls(authorities: Option<PathBuf>) -> Result<TlsClient, Error> {
     let reading = task::spawn_blocking(move || TlsClient::new(authorities.as_deref())).await;
     let read = reading.map_err(io::Error::other).flatten();
-    read.map_err(|error| Error::Refused(error.to_string()))
+    read.map_err(|error| Error::Refused(error.to_string().into()))
 }

@@ -271,7 +271,7 @@ impl SuppliedPages {
             _ if self.supplier.is_none() => Err(PageError::Changed),
             _ => match &*self.failure.lock() {
                 Some((reason, at)) if clock::now() < *at + FAILURE_TIME => {
-                    Err(PageError::Refused(reason.clone()))
+                    Err(PageError::Refused(reason.clone().into()))
                 }
                 _ => Ok(page),
             },

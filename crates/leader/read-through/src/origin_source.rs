@@ -388,7 +388,7 @@ impl OriginSource {
         if error.is_transient() {
             PageError::Unavailable(error.to_string())
         } else {
-            PageError::Refused(error.to_string())
+            PageError::Refused(error.to_string().into())
         }
     }
 }

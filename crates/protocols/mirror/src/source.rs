@@ -125,7 +125,9 @@ impl Source {
                     Some(Some(Err(PageError::Refused(reason)))) => {
                         let error = self.file.fetcher.last_error();
                         let Some(OriginError::Throttled(wait)) = error else {
-                            return Err(error.unwrap_or(OriginError::Unavailable(reason)).into());
+                            return Err(error
+                                .unwrap_or(OriginError::Unavailable(reason.to_string()))
+                                .into());
                         };
                         self.pause(wait).await?;
                         Stage::Find(Need::Optional, true)

@@ -131,7 +131,7 @@ impl From<Error> for S3Error {
         match error {
             Error::Io(error) => error.into(),
             Error::Miss | Error::Lost { .. } => Self::NO_SUCH_KEY.because(error.to_string()),
-            Error::Refused(reason) => Self::ACCESS_DENIED.because(reason),
+            Error::Refused(reason) => Self::ACCESS_DENIED.because(reason.to_string()),
             Error::OutOfMemory(reason) => Self::SLOW_DOWN.because(reason),
             Error::Protocol(_) => Self::INTERNAL.because(error.to_string()),
             Error::Connection { .. } | Error::NoWrite => Self::UNAVAILABLE,

@@ -120,7 +120,7 @@ mod tests {
     fn refusals_never_stop_the_other_objects_but_an_outage_does() {
         let mut failures = Failures::default();
         for number in (10..50).rev() {
-            let refusal = Error::Refused(format!("denied {number}"));
+            let refusal = Error::Refused(format!("denied {number}").into());
             let error = if number % 2 == 0 {
                 refusal.into()
             } else {

@@ -136,12 +136,15 @@ pub(in crate::command) fn with_status(error: WarmError) -> anyhow::Error {
     let summary = format!("{:#}", anyhow::Error::new(error));
     match code {
         404 => ExitReason::Incomplete { summary, status: 3 }.into(),
-        401 => Error::Refused(format!(
-            "{summary}; a gated or private model requires your HF_TOKEN, and a private image \
+        401 => Error::Refused(
+            format!(
+                "{summary}; a gated or private model requires your HF_TOKEN, and a private image \
              INFINICACHE_REGISTRY_AUTH"
-        ))
+            )
+            .into(),
+        )
         .into(),
-        403 => Error::Refused(summary).into(),
+        403 => Error::Refused(summary.into()).into(),
         429 | 502..=504 => Error::Unreachable(summary).into(),
         _ => anyhow::Error::msg(summary),
     }

@@ -5,11 +5,10 @@ use infinicache_engine::{Error, WriteOptions};
 use infinicache_wire::{
     Attributes,
     compose::{ComposeReply, Composition},
-    control::ControlCommand,
+    control::{Capability, ControlCommand},
 };
 
 use super::LeaderClient;
-use crate::error_reply::is_unknown_command;
 
 impl LeaderClient {
     /// Returns a client whose writes are parts of a multipart upload of `object`, so that
@@ -41,10 +40,10 @@ impl LeaderClient {
             options: *options,
             attributes: attributes.non_empty(),
         };
-        let reply = match self.control().query(&compose).await {
-            Err(error) if is_unknown_command(&error) => ComposeReply::MustCopy,
-            reply => reply?,
-        };
+        let reply = self
+            .if_capable(Capability::Compose, self.control().query(&compose))
+            .await?;
+        let reply = reply.unwrap_or(ComposeReply::MustCopy);
         if let ComposeReply::Stored { version } = reply {
             self.observe(version);
         }

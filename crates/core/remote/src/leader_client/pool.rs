@@ -4,13 +4,13 @@ use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use bytes::Bytes;
 use infinicache_engine::{
-    Budget, CommitOutcome, Error, HotCache, Incident, LatencyTracker, Pool, WriteOptions,
+    Budget, CommitOutcome, Error, HotCache, Incident, LatencyTracker, Pool, Refusal, WriteOptions,
 };
 use infinicache_erasure::UNIT_MAX;
 use infinicache_host::{boxed, clock, task};
 use infinicache_wire::{
     Attributes, MemberId, Version, WriteId,
-    control::{CommitReply, ControlCommand, Opened, Placed, PoolStatus},
+    control::{Capability, CommitReply, ControlCommand, Opened, Placed, PoolStatus},
     token::Permission,
 };
 use tokio::sync::oneshot;
@@ -21,7 +21,7 @@ use crate::{
     connection::Owner,
     control::Repeat,
     direct::{Direct, Routed},
-    error_reply::{document, explain_unknown_command, is_syntax_error, leader_too_old},
+    error_reply::{document, leader_too_old},
     pool_status::propose,
     relay::Relayed,
 };
@@ -46,10 +46,15 @@ impl LeaderClient {
     pub async fn delete_version(&self, key: &Bytes, version: Version) -> Result<bool, Error> {
         let key = key.clone();
         let delete = ControlCommand::Delete { key, version };
-        match self.control().query_number(&delete).await {
-            Ok(deleted) => Ok(deleted > 0),
-            Err(error) => Err(explain_unknown_command(error, "delete conditionally")),
-        }
+        let deleting = self.control().query_number(&delete);
+        let deleted = self
+            .require(
+                Capability::ConditionalDelete,
+                "delete conditionally",
+                deleting,
+            )
+            .await?;
+        Ok(deleted > 0)
     }
 
     /// Returns the command that commits `write` with its attributes.
@@ -169,7 +174,7 @@ impl LeaderClient {
         reply: Result<CommitReply, Error>,
     ) -> Result<CommitOutcome<LocatedValue>, Error> {
         let reply = match reply {
-            Err(error) if is_syntax_error(&error) && self.attributes_of(write).is_some() => {
+            Err(Error::Refused(Refusal::UnknownOption)) if self.attributes_of(write).is_some() => {
                 return Err(leader_too_old("store attributes"));
             }
             reply => reply?,
@@ -226,7 +231,7 @@ impl Pool for LeaderClient {
         let opened = self.open_writes(vec![value], blind).await.pop();
         match opened.expect("each write has a result") {
             // An older leader stores parts as plain values.
-            Err(error) if is_syntax_error(&error) && self.1.part_of.is_some() => {
+            Err(Error::Refused(Refusal::UnknownOption)) if self.1.part_of.is_some() => {
                 let mut plain = self.clone();
                 plain.1.part_of = None;
                 let value = (Bytes::copy_from_slice(key), size);

@@ -3,13 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use infinicache_engine::{Error, retry_pauses};
+use infinicache_engine::{Error, Refusal, retry_pauses};
 use infinicache_erasure::Code;
 use infinicache_host::{clock, fail_point, stall_point};
 use infinicache_pool::Member;
 use infinicache_wire::{
     ChunkId, MemberId, NodeClass, WriteId,
-    compose::TOO_LARGE,
     control::{Opened, Placed},
 };
 use tokio::time;
@@ -76,7 +75,7 @@ impl Writes {
         if size <= self.max_object_bytes {
             return Ok(());
         }
-        Err(Error::Refused(TOO_LARGE.into()))
+        Err(Error::Refused(Refusal::TooLarge))
     }
 
     /// Like [`Self::check_length`], for a value that is composed of parts.
@@ -84,7 +83,7 @@ impl Writes {
         if size <= self.max_composed_bytes {
             return Ok(());
         }
-        Err(Error::Refused(TOO_LARGE.into()))
+        Err(Error::Refused(Refusal::TooLarge))
     }
 
     /// Checks that its upload stays within the maximum size if the part with the stored `key` gets `size`
@@ -544,7 +543,9 @@ impl Writes {
         // An abort closes the write before releasing its space, so it will see this reservation.
         self.open.get(write.id).ok_or(Error::NoWrite)?;
         let Some(member) = state.members.get(usize::from(index)).cloned() else {
-            return Err(Error::Refused(format!("the write has no chunk {index}")));
+            return Err(Error::Refused(
+                format!("the write has no chunk {index}").into(),
+            ));
         };
         if member.id == substitute.id {
             return Err(Error::Unreachable(

@@ -3,7 +3,9 @@
 
 use bytes::Bytes;
 use infinicache_cache::{ConnectionResources, Keyspace, Location, WriteTarget};
-use infinicache_wire::control::{AnonymousAccess, ControlCommand, Located, PoolStatus};
+use infinicache_wire::control::{
+    AnonymousAccess, Capabilities, ControlCommand, Located, PoolStatus,
+};
 use redis_protocol::resp2::types::BytesFrame;
 use serde::Serialize;
 
@@ -27,9 +29,16 @@ pub(super) fn status(keyspace: &Keyspace, access: AnonymousAccess) -> BytesFrame
         pool: PoolStatus,
         #[serde(flatten)]
         access: AnonymousAccess,
+        #[serde(flatten)]
+        capabilities: Capabilities,
     }
+
     let pool = keyspace.pool_status();
-    BytesFrame::BulkString(json(&Status { pool, access }))
+    BytesFrame::BulkString(json(&Status {
+        pool,
+        access,
+        capabilities: Capabilities::all(),
+    }))
 }
 
 /// Runs `command` for a connection that owns the writes and leases in `owned`.
