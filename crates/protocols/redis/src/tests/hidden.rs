@@ -160,3 +160,17 @@ async fn uploads_require_all_keys_and_mirrors_the_pool_secret() {
     assert_eq!(in_uploads(&server).await.ask("GET k").await, Null);
     assert_eq!(admin.ask("KEYS *").await, Array(Vec::new()));
 }
+
+#[tokio::test]
+async fn conditional_delete_stays_in_its_database() {
+    let server = Running::start().await;
+    let (mut client, mut hidden) = (server.connect().await, in_uploads(&server).await);
+    client.prepare("SET name public").await;
+    hidden.prepare("SET name private").await;
+
+    let delete = format!("IC.DELETE name {}", server.committed());
+    assert_eq!(hidden.ask(&delete).await, Integer(1));
+
+    assert_eq!(hidden.ask("GET name").await, Null);
+    assert_eq!(client.ask("GET name").await, bulk("public"));
+}
