@@ -130,7 +130,7 @@ struct Inner {
     relay: Arc<Relay>,
     direct: Option<Arc<Direct>>,
     view: StatusCache,
-    /// What the leader of the last status can do.
+    /// The capabilities in the leader's last status.
     capabilities: Mutex<Capabilities>,
     budget: Budget,
     hot_cache: Option<HotCache>,

@@ -23,7 +23,7 @@ pub struct Maintenance {
     pub(crate) metrics: Arc<MaintenanceMetrics>,
 }
 
-/// What the pool owes to writes that exist nowhere else.
+/// The constraints that unflushed writes put on maintenance.
 #[derive(Clone)]
 pub struct Duties {
     /// True if some must survive a host, whatever the pool's other values do.

@@ -176,7 +176,7 @@ pub struct Owner {
 pub struct OriginRecord {
     /// The stored key of the object.
     pub key: Bytes,
-    /// What readers know of this version.
+    /// The description of this version that is sent to readers.
     pub record: Record,
     /// `Some` if this version was written through this cache.
     pub written: Option<Box<Written>>,

@@ -21,7 +21,7 @@ use crate::{
 /// How long a client that can only read from the nodes waits for a restore.
 const DEADLINE: Duration = Duration::from_secs(50);
 
-/// What to do once a value on the nodes has replaced the object that was restored.
+/// A callback that runs once a value on the nodes has replaced the restored object.
 pub(crate) type OnRestored = Box<dyn FnOnce() + Send>;
 
 impl Parking {

@@ -26,7 +26,7 @@ pub struct UnreadSweep<'a> {
     /// The bytes on the nodes of each bucket and mirror.
     stored: Vec<u64>,
     retention: Arc<Retention>,
-    /// What is on the nodes, while that is all refetchable and long enough unread to hibernate.
+    /// The objects on the nodes, if all are refetchable and have been unread long enough to hibernate.
     before_hibernation: Option<Vec<Weak<Object>>>,
     /// The unread responses and seals of mirrors. Processes serve their own copies of these, so
     /// they count as read for as long as any file has pages.

@@ -47,7 +47,7 @@ pub(crate) struct Backlog {
     pub(crate) bucket: String,
     /// `None` if the bucket no longer has `write=back`.
     pub(crate) options: Option<WriteBackOptions>,
-    /// What an acknowledgement promises. It follows from the settings, so a new leader knows it too.
+    /// The protection of an acknowledged write. It follows from the settings, so a new leader knows it too.
     pub(crate) promise: Protection,
     /// Held while a group is committed.
     pub(crate) tail: tokio::sync::Mutex<group::Tail>,

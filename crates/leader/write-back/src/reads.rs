@@ -21,7 +21,7 @@ use crate::{
 /// The number of unflushed writes that are visited while their queue is locked.
 const WRITE_BATCH: usize = 64;
 
-/// What readers get for a key whose last write or delete is still in a backlog.
+/// The visible state of a key whose last write or delete is still in a backlog.
 pub struct VisibleWrite {
     /// `None` if the key is deleted, or its write is lost.
     pub value: Option<ObjectRef>,

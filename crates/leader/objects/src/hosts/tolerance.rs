@@ -15,7 +15,7 @@ pub(crate) struct HostTolerance {
     recent: AtomicUsize,
 }
 
-/// What is known of the host failures that all values survive.
+/// The number of host failures that all values survive, if it is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tolerance {
     /// The values have not been surveyed yet.
