@@ -22,7 +22,7 @@ pub enum ByeReason {
     SessionOver,
     /// The node received SIGTERM.
     Terminated,
-    /// The node has no room for another client.
+    /// The node has no room for another client. It answers the first token with this, and closes the link.
     Busy,
     /// A reason that this version does not know.
     Other(String),

@@ -1,4 +1,7 @@
 //! The checksum that the writer of a unit computes and the reader verifies.
+//!
+//! A node stores the checksum that it is given. It computes a new one only for a `Duplicate`, after
+//! verifying the source. It also verifies units that it reads from disk, and for a `Get` of 0 bytes.
 
 use infinicache_host::blank;
 use twox_hash::XxHash3_64;

@@ -208,7 +208,8 @@ pub struct Evicted {
     pub left: Usage,
 }
 
-/// The name of a mirrored file, whose key is only a hash. Its pages are stored with it.
+/// The name of a mirrored file, whose key is only a hash. Its pages are stored with it, as attributes
+/// from which a new leader lists the file. Earlier releases ignore them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FileLabel {

@@ -38,8 +38,12 @@
 //! and its leases are released.
 //!
 //! With `DIRECT`, the reply also includes routes and tokens for the members. With `PEEK`, the value
-//! will not be read: the lookup does not count as an access and takes no lease. With `RANGE`, a
-//! value that is not on the nodes as one object is described by its record instead of restored.
+//! will not be read: the lookup restores nothing, does not count as an access and takes no lease.
+//! With `RANGE`, a value that is not on the nodes as one object is described by its record. Without
+//! `RANGE`, such a value is first restored.
+//!
+//! With `REPLACES`, a commit succeeds only if the key has that version. Its `ATTRIBUTES` are stored
+//! with the value, and `IC.LOCATE` returns them.
 //!
 //! Times are sent as remaining durations, so the client's clock does not matter: the `PX` of a
 //! commit counts from when the proxy decides the commit.
@@ -176,6 +180,7 @@ pub struct Located {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub record: Option<Box<Record>>,
     /// The first extents of the requested range, if the value has a record and may have extents.
+    /// There are at most 8. `IC.PAGE` with a [batch](crate::pages::FindPage::batch) returns the next ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub extents: Option<Box<ExtentBatch>>,
     /// The value's attributes, unless it has none.

@@ -26,6 +26,7 @@ pub const HEADER_LEN: usize = 48;
 pub const MAX_PAYLOAD: usize = 256 * 1024;
 
 /// The ID of a request that needs no reply. A node does not reply to such a `Delete` or `Free`.
+/// Older nodes do reply, which the proxy ignores.
 pub const NO_REPLY_ID: u32 = 0;
 
 /// Defines an enum whose variants are each encoded as one byte.

@@ -34,6 +34,15 @@
 //!
 //! The reply stream also contains lines that the front consumes: [references](ValueReference) to
 //! value ranges in place of bulk strings, and [marks](Mark) between replies.
+//! Both start with `@`. A reference is JSON, as in `@{...}`. The mark `@+1` says that one more command
+//! is complete. Other marks are words, such as `@time 1500`, `@away` and `@end`.
+//!
+//! With `LEASE`, the reference for a `GET` may have a [key lease](crate::key_lease). With `WAIT`, the
+//! reply to `IC.FRONT` is `run session time`, where `time` is the leader's monotonic clock in
+//! milliseconds. If an older leader rejects an option, the front repeats `IC.FRONT` with fewer options.
+//!
+//! If a command that restores the session fails, the leader closes the session. So does an older
+//! leader that lacks `IC.SETTING` or `IC.ACCOUNT`.
 
 mod command;
 

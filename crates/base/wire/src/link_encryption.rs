@@ -1,4 +1,6 @@
 //! The setting that decides whether the links between a pool's processes are encrypted.
+//!
+//! Messages omit the field `encrypt_links` if it is `off`, and `is_encrypted` if it is false.
 
 use std::{fmt, str::FromStr};
 

@@ -9,6 +9,8 @@
 //! 2 prefix   no further fields
 //! 3 next     no further fields
 //! ```
+//!
+//! For a prefix with an origin that has a listing, the keys are the origin's, unless the command has `CACHED`.
 
 use bytes::{Buf, BufMut, Bytes};
 

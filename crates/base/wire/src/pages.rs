@@ -245,7 +245,8 @@ pub struct FindPage {
     pub length: u64,
     /// True to request direct routes to the members.
     pub direct: bool,
-    /// Requests a batch of extents instead of one stored page. An older leader ignores it.
+    /// Requests a batch of up to 32 extents instead of one stored page. An older leader ignores it,
+    /// and locates one page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub batch: Option<BatchRequest>,
 }

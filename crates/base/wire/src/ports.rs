@@ -8,6 +8,9 @@
 //!
 //! Neither needs a login. The numbers are those that the process binds, which a Service or a forwarded port may map
 //! to others. A client detects that by comparing the port that it dialled with the one that answered.
+//!
+//! The list omits ports that are not open, and names the Redis port with TLS `rediss`. The HTTP ports also send both
+//! headers in response to any request whose `User-Agent` starts with `infinicache/`.
 
 use std::fmt;
 

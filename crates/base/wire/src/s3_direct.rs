@@ -1,7 +1,11 @@
 //! The extensions of S3 with which a client exchanges an object's bytes with the nodes.
 //!
-//! The gateway may answer GetObject with the extents of the range instead of its bytes. In PutObject
-//! and UploadPart, both bodies are streams of messages:
+//! The gateway may answer GetObject with `ic-direct=1` with the extents at the start of the range,
+//! each with its routes, instead of the bytes. That response has the status 200 and the header
+//! [`LOCATED`]. A range that is not cached, or has at most [`MAX_INLINE_BYTES`], gets the ordinary
+//! response. A mirror answers a request for one range in the same way.
+//!
+//! In PutObject and UploadPart, both bodies are concurrent streams of messages:
 //!
 //! ```text
 //!  client                             gateway
@@ -13,7 +17,13 @@
 //!    |<- Stored or Failed -----------------|
 //! ```
 //!
-//! Each message, and the list of extents, is a line of JSON.
+//! Each message, and the list of extents, is a line of JSON, such as `{"reserve":1048576}` or
+//! `"commit"`. The gateway runs `IC.OPEN`, `IC.RESERVE` and `IC.COMMIT` for the client, and aborts the
+//! write if the request ends in any other way.
+//!
+//! While a write waits, the gateway sends a space every 5 s. An error then arrives as
+//! [`WriteReply::Failed`], because the status has been sent. A gateway that needs the bytes replies
+//! 501, and so does an older one. The client then sends an ordinary request.
 
 use std::io;
 
@@ -29,7 +39,7 @@ pub const PARAMETER: &str = "ic-direct";
 pub const LOCATED: &str = "x-infinicache-located";
 
 /// The header of a read whose client will continue up to this offset. If the response has extents, it may
-/// also have the following ones, which then count as read.
+/// also have the following ones, up to [`MAX_LOCATED_BYTES`], which then count as read.
 pub const LOCATE_UNTIL: &str = "x-infinicache-locate-until";
 
 /// The header of a `HEAD` request with the [ranges](crate::transfers::encode_ranges) that its client will read.
@@ -39,7 +49,8 @@ pub const WILL_READ: &str = "x-infinicache-will-read";
 pub const WARMING: &str = "x-infinicache-warming";
 
 /// The query parameter that asks for a bucket's [`Pending`](crate::write_back::Pending) writes, or `null`. It has
-/// no value, so that older gateways refuse it. `prefix` and `before` select the writes.
+/// no value, so that older gateways refuse it. `prefix` and `before` select the writes: with the `before` of an
+/// earlier reply, later writes do not count.
 pub const UNFLUSHED_PARAMETER: &str = "ic-unflushed";
 
 /// The length up to which sending a range costs less than locating it for the client.

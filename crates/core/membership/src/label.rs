@@ -16,8 +16,9 @@
 //! start if the first byte is greater than 1, but frees the chunk if it is 0. After a rollback
 //! these objects are therefore misses.
 //!
-//! Format 5 is for an object of any kind that has attributes. It starts like formats 2 to 4, so
-//! all earlier releases free its chunks, and has these fields before the key:
+//! Format 5 is for an object of any kind that has [attributes](infinicache_wire::attributes), or is
+//! in a hidden database. It starts like formats 2 to 4, so all earlier releases free its chunks, and
+//! has these fields before the key:
 //!
 //! ```text
 //! format of the kind u8 | attributes length u16 | attributes
@@ -31,8 +32,8 @@
 //! ```
 //!
 //! Format 7 is for the heads of write-back buckets. It [marks](mark) a label of format 2, 5 or 6, which
-//! earlier releases would misuse. With 7 as the first byte, they refuse to start. With 7 in the upper
-//! half of the second byte, they free the chunk.
+//! earlier releases would misuse. It adds `0x70` to the second byte, so that they free the chunk. For a
+//! write that is acknowledged before its flush, the first byte is also 7, so that they refuse to start.
 
 use std::sync::Arc;
 

@@ -8,8 +8,8 @@
 //! ```
 //!
 //! Earlier releases refuse to open a log with any other kind of record. So the put of a value with
-//! attributes is written as expired, after an *extension*: a withdrawal of version 0 whose key no
-//! value can have.
+//! attributes, or in a hidden database, is written as expired: its `expires` is 1. It follows an
+//! *extension*: a withdrawal of version 0 whose key no value can have.
 //!
 //! ```text
 //! extension   0x00 0xff | format u8, 1 | expires u64, 0 never | attributes

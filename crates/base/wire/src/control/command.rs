@@ -133,7 +133,7 @@ pub enum ControlCommand {
         /// The operation.
         request: BacklogRequest,
     },
-    /// `IC.LIST`: lists the objects of an origin.
+    /// `IC.LIST`: lists the objects of an origin, as they will be after the unflushed writes.
     List {
         /// The start of their keys.
         prefix: Bytes,
@@ -165,7 +165,7 @@ pub enum ControlCommand {
     },
     /// `IC.RELEASE` in its deprecated form, which names the write that was located.
     ReleaseWrite {
-        /// The located write. One of its leases is released.
+        /// The located write. The connection's own lease on it is released, or else the oldest one.
         write: WriteId,
     },
     /// `IC.LINK`: switches the connection to the frame protocol.
