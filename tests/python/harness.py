@@ -15,6 +15,7 @@ from typing import Any
 from infinicache import Client
 
 ROOT = Path(__file__).resolve().parents[2]
+EXAMPLES = ROOT / "examples"
 TOOLS = ROOT / "target/tools"
 BINARY = os.environ.get("INFINICACHE_TEST_BINARY", str(ROOT / "target/release/infinicache"))
 RELEASE_TO_RECORD = os.environ.get("INFINICACHE_COMPAT_RECORD")

@@ -6,12 +6,17 @@ import os
 import socket
 import socketserver
 import subprocess
+import sys
 import threading
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 from harness import BINARY, TIMEOUT, Cache, reserve_ports
 from mirrored import Hub, Sandbox
+
+# Leads to the `infinicache` and the `python` under test.
+PATH = f"{Path(BINARY).parent}:{Path(sys.executable).parent}:{os.environ['PATH']}"
 
 
 @dataclasses.dataclass
@@ -46,6 +51,27 @@ def command(*arguments: str, status: object = 0, **variables: str) -> str:
     done = subprocess.run([BINARY, *arguments], env=environment, capture_output=True, text=True, timeout=TIMEOUT)
     assert done.returncode == status, done.stdout + done.stderr
     return done.stdout + done.stderr
+
+
+def shell_settings(hub: Any) -> tuple[dict[str, str], dict[str, str]]:
+    """Returns the replacements and the environment that give a page's `infinicache up` free ports and a local hub."""
+    port, admin_port, s3_port, mirror_port = reserve_ports(4)
+    environment = {name: value for name, value in os.environ.items() if not name.startswith(("AWS_", "INFINICACHE_"))}
+    environment |= {
+        "PATH": PATH,
+        "INFINICACHE_PORT": port,
+        "INFINICACHE_ADMIN_PORT": admin_port,
+        "INFINICACHE_S3_PORT": s3_port,
+        "INFINICACHE_MIRROR_PORT": mirror_port,
+        "INFINICACHE_SERVERS": f"127.0.0.1:{port}",
+        "INFINICACHE_MIRROR_URL": f"http://127.0.0.1:{mirror_port}",
+    }
+    replacements = {
+        "--mirror huggingface": f"--mirror huggingface={hub.url},origin-redirect-host={hub.downloads.address}",
+        # A reader waits for the cache's message.
+        " &\n": f" &\ncurl -fs -m 5 --retry 60 --retry-delay 1 --retry-all-errors 127.0.0.1:{admin_port}/readyz\n",
+    }
+    return replacements, environment
 
 
 def _copy(source: socket.socket, destination: socket.socket) -> None:

@@ -1,4 +1,4 @@
-"""Runs the commands of one half of the tutorial, and compares their output with it."""
+"""Runs the commands of one half of the tutorial, or of another page, and compares their output with the page."""
 
 import contextlib
 import os
@@ -14,10 +14,15 @@ PAGE = (ROOT / "docs/guide/tutorial.md").read_text()
 STEP = re.compile(r"^\$ ([^\n]*<<END\n.*?^END|[^\n]*)\n(.*?)(?=^\$ |^```)", re.M | re.S)
 
 
-def run(heading: str, folder: Path, replacements: dict[str, str], environment: dict[str, str]) -> None:
-    """Runs a section in `folder`. The `replacements` give it a local hub."""
-    (folder / "train.py").write_text(re.findall(r"^```python\n(.*?)^```", PAGE, re.M | re.S)[0])
-    steps = STEP.findall(PAGE.split(f"\n## {heading}\n")[1].split("\n## ")[0])
+def steps_of(page: str, heading: str) -> list[tuple[str, str]]:
+    """Returns each command of a section with its output."""
+    return STEP.findall(page.split(f"\n## {heading}\n")[1].split("\n## ")[0])
+
+
+def follow(
+    steps: list[tuple[str, str]], folder: Path, replacements: dict[str, str], environment: dict[str, str]
+) -> str:
+    """Runs the commands in `folder`, checks their output and returns it. The `replacements` give them a local hub."""
     script = "".join(f"{command}\n" for command, _ in steps)
     for old, new in replacements.items():
         assert old in script, old
@@ -33,6 +38,13 @@ def run(heading: str, folder: Path, replacements: dict[str, str], environment: d
     printed = " ".join((folder / "output").read_text().split())
     expected = [" ".join(piece.split()) for _, text in steps for piece in text.split("...") if piece.strip()]
     assert status == 0 and re.search(".*".join(map(re.escape, expected)), printed), printed
+    return printed
+
+
+def run(heading: str, folder: Path, replacements: dict[str, str], environment: dict[str, str]) -> None:
+    """Follows a section of the tutorial."""
+    (folder / "train.py").write_text(re.findall(r"^```python\n(.*?)^```", PAGE, re.M | re.S)[0])
+    printed = follow(steps_of(PAGE, heading), folder, replacements, environment)
     assert printed.count("checkpoint is in memory") == 1, "the model knew its lesson from the start"
 
 

@@ -1,4 +1,8 @@
-//! Runs the programs in `examples/` against an in-process cache.
+//! Runs the Rust programs in `examples/`, of this crate and of the repository, against an in-process cache.
+
+#[allow(dead_code, reason = "a test has its own main")]
+#[path = "../../../examples/bucket.rs"]
+mod bucket;
 
 #[allow(dead_code, reason = "a test has its own main")]
 #[path = "../examples"]
@@ -7,20 +11,20 @@ mod examples {
     pub(crate) mod compare_and_set;
     #[cfg(feature = "object_store")]
     pub(crate) mod object_store;
-    pub(crate) mod put_get;
     pub(crate) mod streaming;
 }
 
-use infinicache_client::Client;
+use infinicache_client::{BucketOptions, Client};
 
 const SOURCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/examples.rs");
 
 #[test]
 fn examples_run_successfully() {
     let run = async |address| {
+        let buckets = BucketOptions::default().build([&address])?;
+        bucket::run(&buckets, SOURCE.as_ref()).await?;
         let cache = &Client::connect([address]).await?;
         let copy = concat!(env!("CARGO_TARGET_TMPDIR"), "/copy");
-        examples::put_get::run(cache, SOURCE).await?;
         examples::streaming::run(cache, SOURCE, copy).await?;
         assert_eq!(std::fs::read(copy)?, std::fs::read(SOURCE)?);
         examples::cache_aside::run(cache).await?;

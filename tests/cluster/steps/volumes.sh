@@ -21,6 +21,7 @@ mounted() {
     long_fills_are_mounted_at_once "${all[0]}"
     delete_readers
     mount_wakes_the_cache "${all[0]}"
+    example_is_mounted
 
     delete_readers
     for host in "${all[@]}"; do until_true 60 "no file is in use on $host" plugin_is_idle "$host"; done
@@ -160,4 +161,19 @@ mount_wakes_the_cache() {
     hub_control commit/small >/dev/null
     start_reader waker "$1" "$(inline hf://acme/small)"
     expect "the files from a cache that was hibernating" "$(digest_in waker)" = "$(hub_control digest/small)"
+}
+
+# Applies examples/volume.yaml with the test's hub and image, and with smaller requests.
+example_is_mounted() {
+    local files
+    sed -e "s|{type: HuggingFace}|$hub_mirror|" -e 's|hf://timm/resnet18.a1_in1k|hf://acme/small|' \
+        -e "s|busybox:.*|$python_image\n          imagePullPolicy: IfNotPresent|" \
+        -e "s|\[sleep, infinity\]|[python3, -c, '$idle_program']|" \
+        -e 's|{runtime: Pods}|{runtime: Pods, cpu: 10m}\n  proxies: {cpu: 10m, memory: 512Mi}|' \
+        "$here/examples/volume.yaml" >"$scratch/volume.yaml"
+    in_namespace apply -f "$scratch/volume.yaml" >/dev/null
+    in_namespace rollout status deployment/reader --timeout=600s --request-timeout=0 >/dev/null
+    files=$(in_python deployment/reader -c 'import os; print(*sorted(os.listdir("/model")))')
+    expect "the files of the example" "$files" = "config.json shards"
+    in_namespace delete -f "$scratch/volume.yaml" --cascade=foreground --timeout=300s --request-timeout=0 >/dev/null
 }

@@ -11,9 +11,10 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
+import ports
 import pytest
 import torch.distributed as dist
-from harness import CHAT_MODEL, MIB, TIMEOUT, Cache, Minio, Server, chat_model, closed_port, reserve_ports
+from harness import CHAT_MODEL, EXAMPLES, MIB, TIMEOUT, Cache, Minio, Server, chat_model, closed_port, reserve_ports
 from mirrored import Mirror
 from ranks import job, wait
 from torch.distributed.fsdp import fully_shard
@@ -49,7 +50,8 @@ class Served:
     parameters: list[dict[str, str]]
 
 
-def serve(model: str, flags: str = "", **variables: str) -> Served:
+def serve(model: str, flags: str = "", script: Path | None = None, /, **variables: str) -> Served:
+    """Starts `vllm serve`, or a `script` that takes the same arguments, and queries it."""
     [port] = reserve_ports(1)
     url = f"http://127.0.0.1:{port}"
 
@@ -58,7 +60,8 @@ def serve(model: str, flags: str = "", **variables: str) -> Served:
         with urllib.request.urlopen(request, timeout=TIMEOUT) as response:
             return json.load(response)
 
-    command = [str(Path(sys.executable).with_name("vllm")), "serve", model, *f"--port {port} {FLAGS} {flags}".split()]
+    program = [str(script)] if script else [str(Path(sys.executable).with_name("vllm")), "serve"]
+    command = [*program, model, *f"--port {port} {FLAGS} {flags}".split()]
     with tempfile.TemporaryDirectory() as home:
         variables |= {"HOME": home, "HF_HOME": home, "VLLM_CACHE_ROOT": home}
         with closing(Server(Path(home), command, f"{url}/health", **variables)):
@@ -92,6 +95,15 @@ def test_gated_model_behind_the_mirror(mirror: Mirror, capfd: Any) -> None:
     with pytest.raises(AssertionError):
         serve("acme/chat", "--load-format infinicache")
     assert "requires your own HF_TOKEN" in "".join(capfd.readouterr())
+
+
+def test_example_pins_and_serves_a_model() -> None:
+    with ports.start(["scratch"]) as full:
+        full.hub.add("acme/chat", chat_model())
+        variables = full.variables("{redis}") | {"PATH": ports.PATH, "INFINICACHE_MIRROR_URL": f"http://{full.mirror}"}
+        served = serve("acme/chat", "", EXAMPLES / "serve_vllm.sh", **variables)
+        assert "pinned" in ports.command("cached", "hf://acme/chat", **variables)
+    assert served.text.startswith(" Paris")
 
 
 def shard_and_save(source: str, url: str) -> None:

@@ -249,6 +249,39 @@ async fn doormen_maintain_dual_stack_endpoints() {
 
     other_slices_are_closed_to(&doorman, &admin).await;
     runtime_is_fixed_once_nodes_exist(&admin).await;
+    volume_example_gets_its_pods_and_secret(&admin, &context).await;
+}
+
+/// Applies `examples/volume.yaml` with the restricted Pod Security profile. Mounting it requires a kubelet.
+async fn volume_example_gets_its_pods_and_secret(
+    admin: &Client,
+    context: &Context<ClusterProxies>,
+) {
+    let mut restricted = namespace("example");
+    restricted["metadata"]["labels"] =
+        json!({ "pod-security.kubernetes.io/enforce": "restricted" });
+    make(admin, restricted).await;
+    let text = include_str!("../../../../../../examples/volume.yaml");
+    let documents: Vec<Value> = serde_saphyr::from_multiple(text).unwrap();
+    let strict = PatchParams::apply("example").validation_strict();
+    for (kind, document) in [CACHE, Kind::DEPLOYMENT].into_iter().zip(&documents) {
+        let name = document["metadata"]["name"].as_str().unwrap();
+        let api = kind.api(admin, "example");
+        let patch = Patch::Apply(document);
+        api.patch(name, &strict, &patch).await.unwrap();
+    }
+
+    let pods = Kind::POD.api(admin, "example");
+    let readers = ListParams::default().labels("app=reader");
+    let reader = async || pods.list(&readers).await.unwrap().items.pop();
+    let reader = until("a reader is admitted", reader).await;
+    let volume = &reader.data["spec"]["volumes"][0]["csi"];
+    let name = volume["nodePublishSecretRef"]["name"].as_str().unwrap();
+    let secret = async || {
+        reconcile(context, "example", "models").await.ok()?;
+        get(admin, Kind::SECRET, "example", name).await
+    };
+    until("the volume's Secret exists", secret).await;
 }
 
 async fn runtime_is_fixed_once_nodes_exist(admin: &Client) {
