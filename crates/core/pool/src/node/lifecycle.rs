@@ -377,8 +377,9 @@ impl Lifecycle {
         self.wanted(now)
     }
 
-    /// Returns the actions that are due at `now`. `holds_data` is true if the member has chunks.
-    pub(crate) fn tick(&mut self, now: Instant, holds_data: bool) -> Vec<LifecycleAction> {
+    /// Returns the actions that are due at `now`. `is_needed` is true if the member has chunks, or the
+    /// lease depends on it.
+    pub(crate) fn tick(&mut self, now: Instant, is_needed: bool) -> Vec<LifecycleAction> {
         let mut actions = Vec::new();
         if self.wakes.is_overdue(now, self.timing.wake_deadline) {
             self.wake_failed(WakeFailure::NeverDialled, now);
@@ -403,7 +404,7 @@ impl Lifecycle {
         if silence >= timing.lost_after {
             actions.push(LifecycleAction::Suspect(it.id));
             // If the process is dead, a wake starts a successor, which confirms the loss.
-            if it.linked && holds_data {
+            if it.linked && is_needed {
                 actions.extend(self.wake(now));
             }
         }
@@ -412,12 +413,12 @@ impl Lifecycle {
         }
         // The last wake may have reached the dying process. Keep retrying, because only a
         // successful wake shows whether the member's chunks are lost.
-        if !it.linked && holds_data {
+        if !it.linked && is_needed {
             actions.extend(self.wanted(now));
             return actions;
         }
         let is_due = self.wakes.is_renewal_due(now, timing.keep_awake_every);
-        if it.takes_chunks() && holds_data && is_due && !is_backed_off {
+        if it.takes_chunks() && is_needed && is_due && !is_backed_off {
             actions.push(self.renew(now, LifecycleAction::KeepAwake));
         }
         actions

@@ -20,6 +20,7 @@ use crate::{
         lease::ServingLease,
         step_down::{StepDown, Termination},
     },
+    member::Member,
     members::Members,
     membership::Membership,
 };
@@ -152,15 +153,25 @@ impl Ticker {
         }
     }
 
+    /// Returns whether the node of `member` has to be woken until it responds.
+    fn is_needed(&self, member: &Member) -> bool {
+        // Without a lease, only its successor can show that a member is gone. Until then it counts against the majority.
+        let blocks_lease = || {
+            member.link().is_none()
+                && !member.is_draining()
+                && !self.lease.may_serve()
+                && !self.lease.is_in_transition()
+        };
+        member.memory.used() > 0 || blocks_lease()
+    }
+
     fn tick_node(&self, index: usize, node: &NodeEntry) {
         let now = clock::now();
         let actions = {
             let mut state = node.state();
             let member = self.members.current_of(&mut state);
-            let holds_data = member
-                .as_ref()
-                .is_some_and(|member| member.memory.used() > 0);
-            let mut actions = state.lifecycle.tick(now, holds_data);
+            let is_needed = member.as_ref().is_some_and(|member| self.is_needed(member));
+            let mut actions = state.lifecycle.tick(now, is_needed);
             // It has not reconnected since this leader closed its link. It may still have another
             // leader's session, so wake it with a new one.
             let cut = member.filter(|it| it.link().is_none() && !state.lifecycle.is_fresh(now));
