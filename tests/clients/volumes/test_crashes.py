@@ -36,6 +36,17 @@ class Crashes(VolumeCase):
         self.assert_same(volume.publish().read(), self.files)
         self.assertEqual(self.fetched(), 0)
 
+    def test_damaged_record_goes_once_no_pod_uses_its_volume(self):
+        self.start_host()
+        volume = self.volume().publish()
+        self.host.kill()
+        (record,) = self.host.stored("records")
+        record.write_text("{")
+        self.host.start()
+        self.assert_same(volume.read(), self.files)
+        self.host.reboot()
+        self.assert_only_unused_files_remain()
+
     def test_kills_at_random_moments(self):
         flags = ["--size-limit=40Mi"]
         self.start_host(*flags)

@@ -15,6 +15,12 @@ pub(crate) fn is_mounted(path: &Path) -> io::Result<bool> {
     Ok(device != fs::metadata(path.parent().unwrap_or(path))?.dev())
 }
 
+/// Returns whether any mount shows the tree with this `id`, which is part of its options.
+pub(crate) fn shows_tree(id: &str) -> io::Result<bool> {
+    let mounts = fs::read("/proc/self/mountinfo")?;
+    Ok(String::from_utf8_lossy(&mounts).contains(id))
+}
+
 /// Shows `tree` at `target`. overlayfs requires a second layer, which is the directory `empty`.
 ///
 /// A bind mount would not do: a container runtime may clear its read-only flag, and the files are those of other pods

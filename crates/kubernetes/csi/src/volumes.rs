@@ -137,9 +137,13 @@ impl Volumes {
             }
             match serde_json::from_slice(&fs::read(&path)?) {
                 Ok(record) => records.push(record),
-                // A pod may be using its tree, which therefore stays until the kubelet unpublishes it.
                 Err(error) => {
                     warn!(event = "invalid_record", ?path, %error, "cannot read a volume's record");
+                    // Without its target, no sweep can find it. If a pod uses it, the kubelet will unpublish it.
+                    let id = path.file_name().unwrap_or_default().to_string_lossy();
+                    if !mounts::shows_tree(&id)? {
+                        self.remove_by_id(&id)?;
+                    }
                 }
             }
         }
@@ -191,8 +195,11 @@ impl Volumes {
 
     /// Deletes the volume at `target`, which must not be mounted. It need not exist.
     pub(crate) fn remove(&self, target: &Path) -> io::Result<()> {
-        let id = id_of(target);
-        let record = self.records().join(&id);
+        self.remove_by_id(&id_of(target))
+    }
+
+    fn remove_by_id(&self, id: &str) -> io::Result<()> {
+        let record = self.records().join(id);
         unless_missing(fs::remove_file(record.with_extension(UNFINISHED)))?;
         if record.try_exists()? {
             fs::remove_file(record)?;
@@ -201,7 +208,7 @@ impl Volumes {
         }
         let mut trees = Medium::ALL
             .into_iter()
-            .map(|medium| self.trees(medium).join(&id));
+            .map(|medium| self.trees(medium).join(id));
         trees.try_for_each(|tree| remove_tree(&tree))
     }
 
