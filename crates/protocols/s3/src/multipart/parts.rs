@@ -11,7 +11,6 @@ use super::{
     upload::{self, Upload, part_number},
 };
 use crate::{
-    buckets::WriteMode,
     call::Call,
     direct,
     error::{Result, S3Error},
@@ -41,7 +40,7 @@ pub(crate) async fn create(call: Call) -> Result<Response> {
     for (name, value) in &checksum {
         metadata.add(name, *value);
     }
-    if call.bucket.mode == WriteMode::Back && matches!(destination, Destination::Directory(_)) {
+    if destination.binds_upload(&call) {
         metadata.add(upload::GOES_THROUGH, "");
     }
     let (id, hidden) = (Upload::new_id()?, &call.services.hidden);
@@ -164,9 +163,7 @@ pub(super) async fn store(
             }
             Attempt::NoRoom(unread) => unread,
         };
-        if let Destination::Backlog(reservation) = destination {
-            destination = Destination::origin(reservation.key);
-        }
+        destination = destination.for_part_without_room();
         match &destination {
             Destination::Bucket(_) => {}
             Destination::Directory(origin) => {

@@ -73,7 +73,7 @@ impl Destination {
         Ok(destination)
     }
 
-    pub(crate) fn origin(key: OriginKey) -> Self {
+    fn origin(key: OriginKey) -> Self {
         if key.origin.supports_forwarding() {
             Self::Bucket(key)
         } else {
@@ -158,6 +158,19 @@ impl Destination {
             }
             _ => Ok(None),
         }
+    }
+
+    /// Returns where a part goes that the pool had no room for.
+    pub(crate) fn for_part_without_room(self) -> Self {
+        match self {
+            Self::Backlog(reservation) => Self::origin(reservation.key),
+            destination => destination,
+        }
+    }
+
+    /// Returns whether an upload that is created here must never be written back, because it was not admitted.
+    pub(crate) fn binds_upload(&self, call: &Call) -> bool {
+        call.bucket.mode == WriteMode::Back && matches!(self, Self::Directory(_))
     }
 
     /// Returns whether the write is committed in the pool.
