@@ -55,10 +55,6 @@ impl From<object_store::Error> for TierError {
             return Self::Full(cause.to_string());
         }
         match error {
-            // S3 returns 404 for both, but a misspelled bucket must not look like an empty one.
-            NotFound { .. } if error.to_string().contains("NoSuchBucket") => {
-                Self::unavailable(error)
-            }
             NotFound { .. } | Precondition { .. } => Self::Gone,
             NotImplemented { .. } => NO_FENCE,
             error => Self::unavailable(error),

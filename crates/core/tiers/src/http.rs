@@ -1,6 +1,12 @@
 //! Sends the requests of `object_store`, and fails those that stop making progress.
 
-use std::{io, sync::Arc};
+use std::{
+    io::{
+        self,
+        ErrorKind::{Other, StorageFull},
+    },
+    sync::Arc,
+};
 
 use async_trait::async_trait;
 use http_body_util::{BodyExt, Limited};
@@ -50,31 +56,37 @@ impl HttpService for Http {
         let response = sending.await?;
         let response = response.map_err(|error| HttpError::new(HttpErrorKind::Request, error))?;
         let response = response.map(|body| HttpResponseBody::new(Download::new(body)));
-        if is_write {
-            return fail_if_full(response).await;
-        }
-        Ok(response)
+        fail_by_code(response, is_write).await
     }
 }
 
-/// Converts a response that reports a full store into the same error as a full volume.
-/// `object_store` exposes neither the status nor the error code of a response.
-async fn fail_if_full(response: HttpResponse) -> Result<HttpResponse, HttpError> {
-    let full = |reason: &str| {
-        let error = io::Error::new(io::ErrorKind::StorageFull, reason);
-        // This kind is not retried.
-        HttpError::new(HttpErrorKind::Unknown, error)
+/// Fails on the responses whose error code matters, because `object_store` exposes neither that nor the status.
+///
+/// A full store gets the same error as a full volume. A missing bucket gets one that differs from a missing object's,
+/// although S3 returns 404 for both, so that a misspelled bucket does not look like an empty one.
+async fn fail_by_code(response: HttpResponse, is_write: bool) -> Result<HttpResponse, HttpError> {
+    // `object_store` does not retry this kind.
+    let fail = |kind, reason: &str| {
+        Err(HttpError::new(
+            HttpErrorKind::Unknown,
+            io::Error::new(kind, reason),
+        ))
     };
-    match response.status() {
-        StatusCode::INSUFFICIENT_STORAGE => return Err(full("507 Insufficient Storage")),
-        StatusCode::BAD_REQUEST | StatusCode::FORBIDDEN => {}
+    let status = response.status();
+    match status {
+        StatusCode::INSUFFICIENT_STORAGE if is_write => {
+            return fail(StorageFull, "507 Insufficient Storage");
+        }
+        StatusCode::BAD_REQUEST | StatusCode::FORBIDDEN if is_write => {}
+        StatusCode::NOT_FOUND => {}
         _ => return Ok(response),
     }
     let (head, body) = response.into_parts();
     let document = Limited::new(body, ERROR_DOCUMENT).collect().await;
     let document = document.map(|it| it.to_bytes()).unwrap_or_default();
     match error_code(&document).as_deref() {
-        Some(code) if QUOTA_CODES.contains(&code) => Err(full(code)),
+        Some(code) if QUOTA_CODES.contains(&code) => fail(StorageFull, code),
+        Some("NoSuchBucket") => fail(Other, &format!("{status}: NoSuchBucket")),
         _ => Ok(HttpResponse::from_parts(head, document.into())),
     }
 }
@@ -102,7 +114,7 @@ mod tests {
             let document = format!("<Error><Code>{code}</Code><Key>QuotaExceeded</Key></Error>");
             let mut response = HttpResponse::new(document.clone().into());
             *response.status_mut() = StatusCode::from_u16(status).unwrap();
-            match fail_if_full(response).await {
+            match fail_by_code(response, true).await {
                 Ok(passed) => {
                     assert!(!is_full, "{code}");
                     assert_eq!(passed.into_body().bytes().await.unwrap(), document);
@@ -113,6 +125,17 @@ mod tests {
                     assert!(is_full && matches!(error, TierError::Full(_)), "{code}");
                 }
             }
+        }
+    }
+
+    #[tokio::test]
+    async fn missing_bucket_is_not_a_missing_object() {
+        for (code, is_passed_on) in [("NoSuchBucket", false), ("NoSuchKey", true)] {
+            let document = format!("<Error><Code>{code}</Code><Key>NoSuchBucket</Key></Error>");
+            let mut response = HttpResponse::new(document.into());
+            *response.status_mut() = StatusCode::NOT_FOUND;
+            let result = fail_by_code(response, false).await;
+            assert_eq!(result.is_ok(), is_passed_on, "{code}");
         }
     }
 }

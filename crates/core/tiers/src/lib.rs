@@ -8,7 +8,7 @@
 //! ```
 //!
 //! - [`Bucket`]: the interface to an object store, implemented by `provider`, `http` and
-//!   `progress`;
+//!   `progress`; `health` remembers whether it is failing;
 //! - [`Log`]: records the proxy's changes and waits until they are durable;
 //! - [`batch`], `replay`, [`LogWriter`], `compaction`: the log's format, and reading, appending to
 //!   and compacting it;
@@ -26,6 +26,7 @@ mod blob_reader;
 mod bucket;
 mod compaction;
 mod error;
+mod health;
 mod http;
 pub mod job;
 pub mod kept;

@@ -29,7 +29,8 @@ use crate::{
     batch::{LogRecord, extension_len},
     blob::Blob,
     bucket::Bucket,
-    metrics::TierMetrics,
+    health::StoreHealth,
+    metrics::{MeteredBucket, TierMetrics},
     reserve::{self, Reserve},
 };
 
@@ -46,6 +47,7 @@ const BATCH: usize = 10_000;
 #[derive(Debug)]
 pub struct Log {
     pub(crate) bucket: Arc<dyn Bucket>,
+    health: Arc<StoreHealth>,
     /// The number of the opening batch, set once the proxy has loaded the log.
     pub(crate) term: OnceLock<u64>,
     pub(crate) blobs: AtomicU64,
@@ -108,8 +110,15 @@ pub struct StoreUsage {
 impl Log {
     /// Creates a handle for the log in `bucket`. A [`LogWriter`](crate::LogWriter) must open it.
     pub fn new(bucket: Arc<dyn Bucket>, metrics: &TierMetrics) -> Arc<Self> {
+        let health = Arc::<StoreHealth>::default();
+        let metered = MeteredBucket {
+            bucket,
+            metrics: metrics.clone(),
+            health: health.clone(),
+        };
         Arc::new(Self {
-            bucket: metrics.metered(bucket),
+            bucket: Arc::new(metered),
+            health,
             term: OnceLock::new(),
             blobs: AtomicU64::new(0),
             durable: watch::Sender::new(0),
@@ -119,6 +128,11 @@ impl Log {
             reserve: Reserve::default(),
             state: Mutex::default(),
         })
+    }
+
+    /// Returns the latest error if the last request of any kind to the store failed recently.
+    pub fn failure(&self) -> Option<String> {
+        self.health.failure()
     }
 
     /// Returns whether the log has been opened and loaded.

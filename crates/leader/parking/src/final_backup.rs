@@ -177,7 +177,7 @@ impl FinalBackup {
 
     /// Returns how long to retry while no backup finishes, and the likely cause of that.
     fn obstacle(&self) -> (Duration, &'static str) {
-        let is_failing = self.cache.shared.metrics.requests.store_failure().is_some();
+        let is_failing = self.log.failure().is_some();
         if self.log.is_full() {
             (RETRY_FULL, "the store is full")
         } else if is_failing || !self.log.admits(0) {

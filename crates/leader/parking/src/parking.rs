@@ -77,11 +77,11 @@ impl Parking {
     /// Returns the status of the backing store, if there is one.
     pub fn report(&self) -> Option<StoreReport> {
         let metrics = &self.shared.metrics;
-        self.objects.settings().log.as_ref().map(|_| StoreReport {
+        self.objects.settings().log.as_ref().map(|log| StoreReport {
             objects: metrics.backed_up.get(),
             bytes: metrics.backed_up_bytes.get(),
             lag_seconds: metrics.backup_lag.get(),
-            failure: metrics.requests.store_failure(),
+            failure: log.failure(),
         })
     }
 
@@ -92,16 +92,11 @@ impl Parking {
 
     /// Updates the gauges among those metrics.
     pub fn refresh_metrics(&self) {
+        let Some(log) = &self.objects.settings().log else {
+            return;
+        };
         let metrics = &self.shared.metrics;
-        let is_full = self
-            .objects
-            .settings()
-            .log
-            .as_ref()
-            .is_some_and(|log| log.is_full());
-        metrics.store_full.set(is_full.into());
-        metrics
-            .store_failing
-            .set(metrics.requests.store_failure().is_some().into());
+        metrics.store_full.set(log.is_full().into());
+        metrics.store_failing.set(log.failure().is_some().into());
     }
 }
