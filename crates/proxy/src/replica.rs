@@ -17,12 +17,14 @@
 //! - `startup`: what the witness tells a replica that has not found its peers yet;
 //! - `candidacy`: one attempt to lead, and the resulting term;
 //! - `readiness`: the readiness probe;
+//! - `leader_history`: how long it has been without a leader;
 //! - `rebalance`: redistributing clients over the replicas;
 //! - `metrics` and `admin`: failover metrics, and the admin port in any role.
 
 mod admin;
 mod candidacy;
 mod election;
+mod leader_history;
 mod listener;
 mod metrics;
 mod options;

@@ -93,7 +93,7 @@ impl Candidacy<'_> {
         let work = async move { lead(config, ports, term, Box::pin(stop)).await };
         let mut running = pin!(isolated("term", Box::pin(work)));
         let turn_ends =
-            clock::now() + CANDIDACY_TIMEOUT + replica.metrics.vacancy().unwrap_or_default();
+            clock::now() + CANDIDACY_TIMEOUT + replica.leader_history.vacancy().unwrap_or_default();
         let mut has_led = false;
         loop {
             term_status.mark_unchanged();

@@ -1,15 +1,18 @@
 //! A replica's metrics: its role, and the number and duration of failovers.
 
 use std::{
-    sync::{Arc, atomic::AtomicU64},
-    time::{Duration, Instant},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
 };
 
 use infinicache_daemon::exposition;
 use infinicache_front::Counters;
-use infinicache_host::clock;
+
 use infinicache_wire::control::{FailoverCounts, ProxyRole};
-use parking_lot::{Mutex, MutexGuard};
+
 use prometheus_client::{
     encoding::EncodeLabelSet,
     metrics::{
@@ -30,25 +33,14 @@ pub(crate) struct Metrics {
     pub(crate) leader_keys: Gauge<u64, AtomicU64>,
     pub(crate) elections: Counter,
     failovers: Histogram,
-    leader: Mutex<LastLeader>,
+    failover_count: AtomicU64,
+    last_failover_ms: AtomicU64,
     front: Arc<Counters>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct ByRole {
     role: &'static str,
-}
-
-/// The most recently known leader.
-#[derive(Debug, Default)]
-struct LastLeader {
-    epoch: Option<u64>,
-    /// The time since which there has been no leader.
-    lost: Option<Instant>,
-    /// The number of leader changes.
-    failovers: u64,
-    /// The time without a leader before the last change, in milliseconds.
-    vacancy_ms: u64,
 }
 
 impl Metrics {
@@ -78,50 +70,28 @@ impl Metrics {
             leader_keys,
             elections,
             failovers,
-            leader: Mutex::new(LastLeader {
-                lost: Some(clock::now()),
-                ..LastLeader::default()
-            }),
+            failover_count: AtomicU64::new(0),
+            last_failover_ms: AtomicU64::new(0),
             front,
         }
     }
 
-    /// Returns whether a leader has ever been known.
-    pub(crate) fn has_served(&self) -> bool {
-        self.leader().epoch.is_some()
-    }
-
-    /// Records that the leader with this epoch is known. A change of epoch counts as a failover.
-    pub(crate) fn leader_found(&self, epoch: u64) {
-        let mut leader = self.leader();
-        let vacant = leader.lost.take().map(|since| clock::now() - since);
-        let is_other = leader.epoch.is_some_and(|before| before != epoch);
-        if is_other {
-            let vacant = vacant.unwrap_or_default();
-            self.failovers.observe(vacant.as_secs_f64());
-            leader.failovers += 1;
-            leader.vacancy_ms = vacant.as_millis() as u64;
+    /// Records the epoch of the known leader, and the duration of the `failover` to it, if there was one.
+    pub(crate) fn record_leader(&self, epoch: u64, failover: Option<Duration>) {
+        if let Some(vacancy) = failover {
+            self.failovers.observe(vacancy.as_secs_f64());
+            self.failover_count.fetch_add(1, Relaxed);
+            self.last_failover_ms
+                .store(vacancy.as_millis() as u64, Relaxed);
         }
-        leader.epoch = Some(epoch);
         self.epoch.set(epoch as i64);
-    }
-
-    /// Records that no leader is known.
-    pub(crate) fn leader_lost(&self) {
-        self.leader().lost.get_or_insert_with(clock::now);
-    }
-
-    /// Returns how long there has been no known leader, or `None` if there is one.
-    pub(crate) fn vacancy(&self) -> Option<Duration> {
-        self.leader().lost.map(|since| clock::now() - since)
     }
 
     /// Returns the counters that are shared with peers.
     pub(crate) fn counts(&self) -> FailoverCounts {
-        let leader = self.leader();
         FailoverCounts {
-            failovers: leader.failovers,
-            last_failover_ms: leader.vacancy_ms,
+            failovers: self.failover_count.load(Relaxed),
+            last_failover_ms: self.last_failover_ms.load(Relaxed),
             waiting: self.front.waiting.get().unsigned_abs(),
             repeated: self.front.repeated.get(),
             in_doubt: self.front.in_doubt.get(),
@@ -139,26 +109,25 @@ impl Metrics {
         }
         exposition::text(&self.registry)
     }
-
-    fn leader(&self) -> MutexGuard<'_, LastLeader> {
-        self.leader.lock()
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::replica::leader_history::LeaderHistory;
 
     #[test]
     fn only_a_change_of_leader_counts_as_failover() {
         let metrics = Metrics::new(Arc::default());
-        metrics.leader_lost();
-        assert!(!metrics.has_served());
-        metrics.leader_found(1);
-        metrics.leader_lost();
+        let history = LeaderHistory::new();
+        let found = |epoch| metrics.record_leader(epoch, history.leader_found(epoch));
+        history.leader_lost();
+        assert!(!history.has_served());
+        found(1);
+        history.leader_lost();
         // The same leader was only briefly unreachable.
-        metrics.leader_found(1);
-        assert!(metrics.has_served());
+        found(1);
+        assert!(history.has_served());
         let count = |expected: u64| {
             let line = format!("infinicache_replica_failover_seconds_count {expected}\n");
             let text = metrics.render(ProxyRole::Follower);
@@ -166,8 +135,8 @@ mod tests {
             text
         };
         count(0);
-        metrics.leader_lost();
-        metrics.leader_found(2);
+        history.leader_lost();
+        found(2);
         let text = count(1);
         assert_eq!(metrics.counts().failovers, 1);
         assert!(text.contains("infinicache_replica_leader_epoch 2\n"));

@@ -324,7 +324,7 @@ async fn follow_or_lead(
                     witness,
                     is_released: mem::take(&mut is_released),
                 };
-                let is_allowed = if replica.metrics.has_served() {
+                let is_allowed = if replica.leader_history.has_served() {
                     candidacy.passes_pre_vote(&last.members, vacant).await
                 } else if startup.may_have_successor() && replica.peers.has_unreached() {
                     false

@@ -12,7 +12,7 @@ use std::{
 use infinicache_host::clock;
 use parking_lot::Mutex;
 
-use super::metrics::Metrics;
+use super::leader_history::LeaderHistory;
 
 /// How long a replica may be denied the leadership, without reaching a leader, before it becomes
 /// unready. This exceeds both a failed leader's lease and the wait after a pre-vote without a quorum.
@@ -25,16 +25,16 @@ const DENIAL_LIFETIME: Duration = Duration::from_secs(10);
 /// Clones share their state.
 #[derive(Clone, Debug)]
 pub(crate) struct Readiness {
-    metrics: Arc<Metrics>,
+    history: Arc<LeaderHistory>,
     /// The times of the first and the last denial since a leader was known.
     denied: Arc<Mutex<Option<RangeInclusive<Instant>>>>,
     has_reached_store: Arc<AtomicBool>,
 }
 
 impl Readiness {
-    pub(crate) fn new(metrics: Arc<Metrics>) -> Self {
+    pub(crate) fn new(history: Arc<LeaderHistory>) -> Self {
         Self {
-            metrics,
+            history,
             denied: Arc::default(),
             has_reached_store: Arc::default(),
         }
@@ -71,7 +71,7 @@ impl Readiness {
         let denials = self.denials();
         if denials.is_some_and(|it| *it.end() >= *it.start() + CUT_OFF_AFTER) {
             Some("this proxy cannot reach the leader")
-        } else if !self.metrics.has_served() {
+        } else if !self.history.has_served() {
             Some("no leader has been elected yet")
         } else if !self.has_reached_store.load(Relaxed) {
             Some("this proxy has not reached the backing store yet")
@@ -89,12 +89,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn replica_without_a_leader_is_unready_only_while_others_have_one() {
-        let metrics = Arc::new(Metrics::new(Arc::default()));
-        let readiness = Readiness::new(metrics.clone());
+        let history = Arc::new(LeaderHistory::new());
+        let readiness = Readiness::new(history.clone());
         readiness.record_store_reached();
         assert!(readiness.unready_reason().is_some());
-        metrics.leader_found(1);
-        metrics.leader_lost();
+        history.leader_found(1);
+        history.leader_lost();
         readiness.record_denial();
         time::advance(Duration::from_secs(90)).await;
         readiness.record_denial();

@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use super::{
+    leader_history::LeaderHistory,
     metrics::Metrics,
     options::ReplicaOptions,
     peers::Peers,
@@ -54,6 +55,7 @@ pub(crate) struct Replica {
     pub(crate) local: LocalPort,
     pub(crate) readiness: Readiness,
     pub(crate) metrics: Arc<Metrics>,
+    pub(crate) leader_history: Arc<LeaderHistory>,
     /// The counters of its front's sessions.
     pub(crate) sessions: Arc<Counters>,
     /// Its client connections, both at the front and at the proxy.
@@ -104,6 +106,7 @@ impl Replica {
         };
         let sessions = Arc::new(Counters::default());
         let metrics = Arc::new(Metrics::new(sessions.clone()));
+        let leader_history = Arc::new(LeaderHistory::new());
         let budget = Budget::new(usize::try_from(options.proxy.buffer_bytes.0)?);
         Ok(Self {
             peers: Peers::new(id, secret.clone(), options.peers.clone()),
@@ -114,7 +117,8 @@ impl Replica {
             leader_tls_port: watch::Sender::new(None),
             accepts: watch::Sender::new(true),
             local: ports.local.clone(),
-            readiness: Readiness::new(metrics.clone()),
+            readiness: Readiness::new(leader_history.clone()),
+            leader_history,
             metrics,
             sessions,
             shedder: Shedder::default(),
@@ -157,11 +161,12 @@ impl Replica {
         self.leader
             .send_replace(address.map(|address| self.leader_client(&address)));
         let Some(leader) = leader else {
-            return self.metrics.leader_lost();
+            return self.leader_history.leader_lost();
         };
         info!(epoch = leader.epoch, address = %leader.redis, "leader changed");
         self.readiness.clear_denials();
-        self.metrics.leader_found(leader.epoch);
+        let failover = self.leader_history.leader_found(leader.epoch);
+        self.metrics.record_leader(leader.epoch, failover);
     }
 
     /// Returns the encryption of its connections to other proxies.
