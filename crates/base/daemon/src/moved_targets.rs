@@ -195,6 +195,15 @@ mod tests {
         }
 
         #[test]
+        fn modules_of_the_former_cache_crate_log_as_before(
+            (old, new) in prop::sample::select(MOVED_LATER),
+            is_on in any::<bool>(),
+        ) {
+            let filter = if is_on { format!("off,{old}=debug") } else { format!("debug,{old}=off") };
+            prop_assert_eq!(logs_debug(&expand(&filter), new), is_on);
+        }
+
+        #[test]
         fn any_filter_is_kept_as_a_prefix(filter in r"(infinicache_proxy|::pool|[\[\]=,{}é]|debug){0,8}") {
             prop_assert!(expand(&filter).starts_with(&filter));
         }
