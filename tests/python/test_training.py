@@ -36,7 +36,7 @@ def load_from_origin(origin: Minio, path: str) -> dict[str, Any]:
     return state
 
 
-@pytest.mark.parametrize("storage", ["With the Python package", "With a stock S3 client"])
+@pytest.mark.parametrize("storage", ["With the Python package", "With an unmodified S3 client"])
 def test_job_resumes_after_sigkill_and_sigterm(cache: Cache, origin: Minio, tmp_path: Path, storage: str) -> None:
     (tmp_path / "storage.py").write_text(recipe("checkpoints", storage))
     run = f"ckpt/{storage.split()[-1]}"

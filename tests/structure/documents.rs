@@ -14,8 +14,9 @@ pub(crate) fn root() -> PathBuf {
 
 /// Returns the path and text of each document that describes the current product.
 pub(crate) fn documents() -> Vec<(String, String)> {
-    let mut paths =
-        Vec::from(["benchmarks", "deploy", "tests"].map(|it| format!("{it}/README.md")));
+    let mut paths = Vec::from(
+        ["benchmarks", "deploy", "examples", "tests"].map(|it| format!("{it}/README.md")),
+    );
     for directory in [
         "",
         "docs/",

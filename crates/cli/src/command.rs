@@ -172,11 +172,11 @@ pub enum Command {
     /// Print a shell completion script
     Completions(completions::Completions),
 
-    /// Run a node (used internally by `up`)
+    /// Run one cache node, as on a machine without Kubernetes
     #[command(hide = true)]
     Node(node::Node),
 
-    /// Run a proxy (used internally by `up`)
+    /// Run one proxy, as on a machine without Kubernetes
     #[command(hide = true)]
     #[command(mut_args = flag_groups::group)]
     Proxy(Box<proxy::Proxy>),

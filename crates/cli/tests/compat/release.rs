@@ -143,7 +143,7 @@ pub(crate) fn assert_none(list: &str, problem: &str, failures: impl IntoIterator
     let failures: Vec<String> = failures.into_iter().collect();
     assert!(
         failures.is_empty(),
-        "{list}: {problem} (see docs/reference/compatibility.md):\n  {}",
+        "{list}: {problem} (see docs/releasing.md):\n  {}",
         failures.join("\n  ")
     );
 }

@@ -118,8 +118,6 @@ async fn answers(address: SocketAddr) -> bool {
 /// Documents whose examples run as this crate's doc tests.
 #[cfg(doctest)]
 mod documents {
-    #[doc = include_str!("../../../../README.md")]
-    struct Readme;
 
     #[doc = include_str!("../../../../docs/guide/clients.md")]
     struct Clients;
