@@ -75,7 +75,9 @@ pub(crate) mod room_cost;
 mod small;
 mod status;
 pub(crate) mod stored_extents;
+
 pub(crate) mod value_reader;
+
 pub(crate) mod writing;
 
 use std::{

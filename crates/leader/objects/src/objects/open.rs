@@ -1,35 +1,33 @@
-//! Opens writes, reserves space for them on their members, and aborts them.
+//! Opens writes on their members, and aborts them.
+//!
+//! [`capacity`] reserves space as the bytes arrive, and [`substitute`] replaces a member that fails.
+
+mod capacity;
+mod substitute;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use infinicache_engine::{Error, Refusal, retry_pauses};
+use infinicache_engine::{Error, Refusal};
 use infinicache_erasure::Code;
-use infinicache_host::{clock, fail_point, stall_point};
+use infinicache_host::{clock, fail_point};
 use infinicache_pool::Member;
-use infinicache_wire::{
-    ChunkId, MemberId, NodeClass, WriteId,
-    control::{Opened, Placed},
-};
-use tokio::time;
+use infinicache_wire::{ChunkId, MemberId, NodeClass, WriteId, control::Opened};
 use tracing::debug;
 
 use super::{
     delete::Deletes,
-    eviction::Evictor,
     placement::{Placement, in_turn::Position},
     reservation::Reservations,
 };
 use crate::{
     capacity::{
-        InsufficientCapacity, Outlook, Share,
         growth::Growth,
         open_writes::{OpenWrite, OpenWriteState, OpenWrites, PartWrite, ReserveMode},
         sizing::LARGE_BYTES,
     },
     gc_queue::{GcQueue, GcTask},
     keys::database::Database,
-    metadata::catalog::retention::Worth,
     metrics::Metrics,
     object::Object,
     role::{ObjectKey, Role},
@@ -298,281 +296,6 @@ impl Writes {
         })
     }
 
-    /// Reserves space for at least the first `bytes` of a write, and returns how many bytes are
-    /// covered. With 0, it only checks that the value can ever fit.
-    pub(crate) async fn ensure_capacity(&self, write: WriteId, bytes: u64) -> Result<u64, Error> {
-        if self.placement.has_classes() {
-            Box::pin(self.wait_for_demotion(write, bytes)).await?;
-        }
-        self.reservations
-            .until_capacity(|| self.try_ensure_capacity(write, bytes))
-            .await
-    }
-
-    /// Tries to reserve space without eviction, waiting for cold values to move to the next class.
-    async fn wait_for_demotion(&self, id: WriteId, bytes: u64) -> Result<(), Error> {
-        let write = self.open.get(id).ok_or(Error::NoWrite)?;
-        let (ahead, pressure) = (
-            write.ahead(bytes),
-            self.reservations.pressures.of(write.class),
-        );
-        let total = write.share(write.size.unwrap_or(ahead));
-        let can_fit = write
-            .state()
-            .members
-            .iter()
-            .all(|it| total <= it.memory.planned());
-        let since = clock::now();
-        while can_fit && ahead > 0 && self.reserve_free(id, ahead)? == 0 {
-            let (needed, full) = {
-                let state = write.state();
-                let needed = write.share(ahead).saturating_sub(state.reserved);
-                (
-                    needed,
-                    state
-                        .members
-                        .iter()
-                        .find(|it| it.memory.free() < needed)
-                        .cloned(),
-                )
-            };
-            let Some(full) = full else { break };
-            if !pressure
-                .wait_for_space(&full, needed, since, !write.promotes)
-                .await
-            {
-                if write.promotes {
-                    return Err(Error::OutOfMemory("no free space for a promotion".into()));
-                }
-                break;
-            }
-        }
-        Ok(())
-    }
-
-    fn try_ensure_capacity(
-        &self,
-        write: WriteId,
-        bytes: u64,
-    ) -> Result<Result<u64, InsufficientCapacity>, Error> {
-        let write = self.open.get(write).ok_or(Error::NoWrite)?;
-        let in_full_stripes = bytes.saturating_sub(self.stripe_bytes(write.code));
-        self.check_length(in_full_stripes)?;
-        let ahead = write.ahead(bytes);
-        write.touch();
-
-        let mut state = write.state();
-        // An abort closes the write before releasing its space, so it will see this reservation.
-        self.open.get(write.id).ok_or(Error::NoWrite)?;
-        // A value that can never fit must not empty the cache before it fails.
-        let total = write.share(write.size.unwrap_or(ahead));
-        if let Some(member) = state
-            .members
-            .iter()
-            .find(|member| total > member.memory.planned())
-        {
-            let text = format!(
-                "the value needs {total} bytes on a node with a capacity of {}",
-                member.memory.capacity()
-            );
-            return Err(Error::OutOfMemory(text));
-        }
-        if let Err(outlook) = self
-            .reservations
-            .count_for_quotas(&write, &mut state, ahead)?
-        {
-            let insufficient = InsufficientCapacity::over_quota(&state.members[0], ahead, outlook);
-            return Ok(Err(insufficient));
-        }
-        // An empty value has arrived in full from the start.
-        let has_arrived = ahead > 0 || write.size == Some(0);
-        let taken = state.reserved;
-        let share = if has_arrived {
-            write.share(ahead).max(taken)
-        } else {
-            taken
-        };
-        if share > taken || !has_arrived {
-            let of_member = |member: &Arc<Member>| Share {
-                member: member.clone(),
-                bytes: share - taken,
-                total: total.max(share) - taken
-                    + if taken == 0 {
-                        write.headroom(member)
-                    } else {
-                        0
-                    },
-            };
-            let shares: Vec<Share> = state.members.iter().map(of_member).collect();
-            if let Some(outcome) = self.reserve_while_growing(&write, &mut state, &shares) {
-                let outcome = outcome.inspect(|()| write.set_reserved(&mut state, share));
-                return Ok(outcome.map(|()| ahead));
-            }
-            if write.size != Some(ahead)
-                && let Some(full) = shares.iter().find(|it| !it.is_free())
-                && self.is_crowded(&write)
-            {
-                return Ok(Err(InsufficientCapacity::over_quota(
-                    &full.member,
-                    full.bytes,
-                    Outlook::Uncertain,
-                )));
-            }
-            if let Err(insufficient) = self.reserve_capacity(&shares, &write, &mut state) {
-                return Ok(Err(insufficient));
-            }
-            write.set_reserved(&mut state, share);
-        }
-        Ok(Ok(ahead))
-    }
-
-    /// Reserves free space for the first `bytes` of a write. Returns `bytes`, or 0 if there is not
-    /// enough.
-    pub(crate) fn reserve_free(&self, write: WriteId, bytes: u64) -> Result<u64, Error> {
-        let write = self.open.get(write).ok_or(Error::NoWrite)?;
-        write.touch();
-        let mut state = write.state();
-        // An abort closes the write before releasing its space, so it will see this reservation.
-        self.open.get(write.id).ok_or(Error::NoWrite)?;
-        if self
-            .reservations
-            .count_for_quotas(&write, &mut state, bytes)?
-            .is_err()
-        {
-            return Ok(0);
-        }
-        let share = write.share(bytes).max(state.reserved);
-        let needed = share - state.reserved;
-        if !self.reservations.reserve_unused(&state.members, needed) {
-            return Ok(0);
-        }
-        write.set_reserved(&mut state, share);
-        Ok(bytes)
-    }
-
-    /// Counts `bytes` that a head shares with other values toward its quotas, evicting if necessary.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::OutOfMemory`] if too little can be evicted.
-    pub(crate) async fn count_shared(&self, write: WriteId, bytes: u64) -> Result<(), Error> {
-        let write = self.open.get(write).ok_or(Error::NoWrite)?;
-        let attempt =
-            || {
-                let mut state = write.state();
-                let counted = self
-                    .reservations
-                    .count_for_quotas(&write, &mut state, bytes)?;
-                Ok(counted
-                    .map_err(|it| InsufficientCapacity::over_quota(&state.members[0], bytes, it)))
-            };
-        self.reservations.until_capacity(attempt).await
-    }
-
-    /// Returns whether other open writes have reserved over half of the class. If so, `write` may
-    /// not evict until all of it has arrived, so that stalled clients cannot empty the cache.
-    fn is_crowded(&self, write: &OpenWrite) -> bool {
-        self.open.reserved_by_others(write) > self.placement.planned_bytes(write.class) / 2
-    }
-
-    fn stripe_bytes(&self, code: Code) -> u64 {
-        (code.data() * infinicache_erasure::UNIT_MAX) as u64
-    }
-
-    /// Finds another member for a chunk whose member failed.
-    pub(super) async fn substitute(&self, write: WriteId, index: u8) -> Result<Placed, Error> {
-        let write = self.open.get(write).ok_or(Error::NoWrite)?;
-        let mut pauses = retry_pauses();
-        // Other chunks of the write are placed concurrently, possibly on the same node.
-        for _ in 0..write.code.width() + pauses.len() {
-            let substitute = self.place_substitute(&write, index).await?;
-            stall_point("substitute").await;
-            if write.is_on(index, substitute.id) {
-                // It may have failed because it is exiting, which the pool learns a moment later.
-                match pauses.next() {
-                    Some(pause) => time::sleep(pause).await,
-                    None => break,
-                }
-                continue;
-            }
-            let attempt = || self.try_substitute(&write, index, &substitute);
-            if let Some(placed) = self.reservations.until_capacity(attempt).await? {
-                return Ok(placed);
-            }
-        }
-        Err(Error::Unreachable(
-            "no replacement node is available".into(),
-        ))
-    }
-
-    /// Chooses a member on a node that currently has no other chunk of `write`.
-    async fn place_substitute(&self, write: &OpenWrite, index: u8) -> Result<Arc<Member>, Error> {
-        let (others, failed) = {
-            let state = write.state();
-            let own = state.members.get(usize::from(index));
-            let replaced = state.replaced.iter().map(|(_, member)| member);
-            let failed: Vec<usize> = own.into_iter().chain(replaced).map(|it| it.node).collect();
-            (state.nodes_except(index), failed)
-        };
-        let parity = write.code.parity();
-        let placed = match self
-            .placement
-            .place(write.class, 1, parity, &others, &failed)
-            .await
-        {
-            Ok(placed) => placed,
-            // The failed node may have a new instance, which is as good as any other.
-            Err(_) => {
-                self.placement
-                    .place(write.class, 1, parity, &others, &[])
-                    .await?
-            }
-        };
-        placed.into_iter().next().ok_or(Error::NoWrite)
-    }
-
-    /// Moves chunk `index` and its reservation to `substitute`. Returns `None` if another chunk of
-    /// the write has been placed on that node meanwhile.
-    fn try_substitute(
-        &self,
-        write: &OpenWrite,
-        index: u8,
-        substitute: &Arc<Member>,
-    ) -> Result<Result<Option<Placed>, InsufficientCapacity>, Error> {
-        let mut state = write.state();
-        // An abort closes the write before releasing its space, so it will see this reservation.
-        self.open.get(write.id).ok_or(Error::NoWrite)?;
-        let Some(member) = state.members.get(usize::from(index)).cloned() else {
-            return Err(Error::Refused(
-                format!("the write has no chunk {index}").into(),
-            ));
-        };
-        if member.id == substitute.id {
-            return Err(Error::Unreachable(
-                "no replacement node is available".into(),
-            ));
-        }
-        let shares_node = state.nodes_except(index).contains(&substitute.node);
-        if shares_node && !fail_point("one_chunk_a_node") {
-            return Ok(Ok(None));
-        }
-        let taken = state.reserved;
-        let share = Share {
-            member: substitute.clone(),
-            bytes: taken,
-            total: taken.max(write.share(write.size.unwrap_or(0))),
-        };
-        if let Err(insufficient) = self.reserve_capacity(&[share], write, &mut state) {
-            return Ok(Err(insufficient));
-        }
-        member.memory.release(taken);
-        state.substitute(index, substitute.clone());
-        Ok(Ok(Some(Placed {
-            member: substitute.id,
-            route: None,
-        })))
-    }
-
     /// Aborts a write and frees its chunks, unless the next leader may adopt them.
     pub(super) fn abort(&self, write: WriteId) {
         let Some(write) = self.open.close(write) else {
@@ -583,73 +306,6 @@ impl Writes {
         if !is_for_successor {
             self.release(&write);
         }
-    }
-
-    /// Reserves `shares` for a write, and records whether that evicted its key's previous value.
-    fn reserve_capacity(
-        &self,
-        shares: &[Share],
-        write: &OpenWrite,
-        state: &mut OpenWriteState,
-    ) -> Result<(), InsufficientCapacity> {
-        let upload = write.upload(state);
-        let capacity = |_: &_| {
-            let raw = self.placement.planned_bytes(write.class);
-            let full = self.placement.full_code(write.object_key(), None);
-            let code = self.placement.grown_code(full, write.class);
-            raw / code.width() as u64 * code.data() as u64
-        };
-        let by = Evictor {
-            key: Some(&write.key),
-            blind: write.blind,
-            upload: upload.as_deref(),
-            capacity: upload.as_ref().map_or(0, capacity),
-            has_other_copy: shares.iter().any(|it| it.member.memory.free() < it.total)
-                && (write.reserve_mode == ReserveMode::Sparing || self.has_other_copy(write)),
-        };
-        let catalog = &self.deletes.metadata.catalog;
-        self.reservations.reserve_shares(shares, by, |victim| {
-            // The value of the key goes with any of its extents.
-            let is_gone = write.blind && victim.is_internal() && catalog.peek(&write.key).is_none();
-            state.evicted_previous_value |= victim.key() == write.key || is_gone;
-        })
-    }
-
-    /// Returns whether the bytes of `write` also exist at a source or in the backing store.
-    fn has_other_copy(&self, write: &OpenWrite) -> bool {
-        let (metadata, key) = (&self.deletes.metadata, &write.key);
-        let is_copied = |it: Arc<Object>| {
-            it.residence.is_being_restored() || write.migrates && it.has_other_copy()
-        };
-        // An internal object may be the only copy, even if its key is that of an origin's object.
-        let has_origin = metadata.policies.has_origin(key) && !write.role.is_internal();
-        has_origin
-            || write.role == Role::Page
-            || metadata
-                .catalog
-                .retention()
-                .worth_of_key(write.object_key())
-                == Worth::Refetchable
-            || write
-                .part
-                .as_ref()
-                .is_some_and(|part| part.upload.role() == Role::Staged)
-            || metadata.catalog.peek(key).is_some_and(is_copied)
-    }
-
-    /// Adjusts the reservation of a committed write to the exact size of its object.
-    pub(super) fn settle_reservation(&self, write: &OpenWrite, object: &Object) {
-        let mut state = write.state();
-        let taken = std::mem::take(&mut state.reserved);
-        for (index, member) in state.members.iter().enumerate() {
-            let footprint = object.footprint(index);
-            if footprint != taken {
-                member.memory.allocate(footprint);
-                member.memory.release(taken);
-            }
-            member.memory.count_chunk(true);
-        }
-        self.free_replaced(write.id, &state);
     }
 
     /// Frees the chunks and the reservation of an aborted write.

@@ -2,8 +2,11 @@ use std::pin::pin;
 
 use infinicache_engine::{Condition, WriteOptions};
 
+use tokio::time;
+
 use super::*;
 use crate::{
+    capacity::{Outlook, Share},
     fixture::OneNode,
     keys::tenant::Prefix,
     metadata::{key_changes::Change, key_locks::HeldKeys},
