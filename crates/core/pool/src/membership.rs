@@ -11,7 +11,7 @@ use std::{
 };
 
 use infinicache_engine::NodeLink;
-use infinicache_host::{fail_point, stall_point, sync_point, task, watch};
+use infinicache_host::{boxed, fail_point, stall_point, sync_point, task, watch};
 use infinicache_membership::readmission::{ReadmissionOutcome, TooManyRemoved};
 use infinicache_platform::witness::Electorate;
 use infinicache_wire::{InstanceId, MemberId, MembershipView as Document, Reply, Request};
@@ -202,7 +202,8 @@ impl Membership {
     }
 
     /// Removes unresponsive `members` from the view. Returns whether that was committed in time.
-    pub async fn remove_unresponsive(self: &Arc<Self>, members: &[MemberId]) -> bool {
+    #[boxed]
+    pub async fn remove_unresponsive(self: Arc<Self>, members: &[MemberId]) -> bool {
         let may_be_member = |member: &MemberId| self.may_be_member(*member);
         let members: Vec<_> = members.iter().copied().filter(may_be_member).collect();
         if members.is_empty() {

@@ -98,6 +98,28 @@ async fn lease_is_granted_after_majority_ack() {
 }
 
 #[tokio::test]
+async fn leader_without_a_lease_keeps_waking_an_empty_member() {
+    let pool = Pool::new(LifecycleTimings {
+        wake_deadline: Duration::from_secs(2),
+        ..TIMING
+    })
+    .await;
+    let killed = pool.awake().await;
+    pool.script.never_connects.store(true, Relaxed);
+    pool.kill(&killed);
+    pool.until("the first wake fails and the lease ends", |pool| {
+        pool.view().wake_failure.is_some() && !pool.nodes.lease().may_serve()
+    })
+    .await;
+
+    pool.script.never_connects.store(false, Relaxed);
+    pool.until("a successor grants the lease", |pool| {
+        pool.view().member != Some(killed.id) && pool.nodes.lease().may_serve()
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn rejoining_instance_loses_its_old_member_id() {
     let pool = Pool::new(TIMING).await;
     let before = pool.awake().await.id;
@@ -114,7 +136,13 @@ async fn rejoining_instance_loses_its_old_member_id() {
 async fn removing_an_unknown_member_succeeds() {
     let pool = Pool::new(TIMING).await;
     let nobody = MemberId(pool.awake().await.id.0 + 1);
-    assert!(pool.nodes.membership().remove_unresponsive(&[nobody]).await);
+    assert!(
+        pool.nodes
+            .membership()
+            .clone()
+            .remove_unresponsive(&[nobody])
+            .await
+    );
 }
 
 #[tokio::test]

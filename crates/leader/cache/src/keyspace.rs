@@ -19,7 +19,7 @@ use std::{convert::Infallible, ops::Range, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use infinicache_engine::{CommitOutcome, Error, Pool, ReadError, Source, Upload, WriteOptions};
+use infinicache_engine::{CommitOutcome, Error, Pool, ReadError, Source, WriteOptions};
 use infinicache_host::fail_point;
 use infinicache_objects::{
     Closed, Database, FlushScope, InternalKey, KeyChanges, KeyHistory, KeyWatch, Namespace,
@@ -40,6 +40,9 @@ const RESOLVE_BATCH: usize = 16;
 
 /// The result of a write. The cache replies only once the commit is decided.
 pub type SetOutcome = CommitOutcome<ObjectRef, Infallible>;
+
+/// A value that is on the nodes, and becomes visible with [`Keyspace::commit`].
+pub type Upload = infinicache_engine::Upload<Objects>;
 
 /// The way in which a script is scheduled relative to other scripts of its tenant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -147,16 +150,13 @@ impl Keyspace {
         self.objects.check_open()
     }
 
-    /// Makes `upload` commit under the locks of this handle.
-    pub fn adopt(&self, upload: Upload<Cache>) -> Upload<Cache> {
-        upload.through(self.cache())
-    }
-
-    fn cache(&self) -> Cache {
-        Cache {
-            objects: self.objects.clone(),
-            features: self.features.clone(),
-        }
+    /// Commits `upload` under the locks of this handle.
+    pub async fn commit(
+        &self,
+        upload: Upload,
+        options: &WriteOptions,
+    ) -> Result<SetOutcome, Error> {
+        Objects::commit_upload(upload.through(self.objects.clone()), options).await
     }
 
     /// Returns the time in Unix milliseconds, by the clock that expires keys.
@@ -334,7 +334,7 @@ impl Keyspace {
     }
 
     /// Gives `upload` the attributes of this handle.
-    async fn attach_attributes(&self, upload: Upload<Cache>) -> Result<Upload<Cache>, Error> {
+    async fn attach_attributes(&self, upload: Upload) -> Result<Upload, Error> {
         let (write, size, attributes) = (upload.write(), upload.size(), self.attributes.as_ref());
         self.objects.set_attributes(write, size, attributes).await?;
         Ok(upload)
@@ -351,7 +351,7 @@ impl Keyspace {
             // Boxed, or the future for every small value would be several times larger.
             return Box::pin(async {
                 let upload = self.upload(key, value.len() as u64, false, value).await?;
-                upload.commit(&options).await
+                Objects::commit_upload(upload, &options).await
             })
             .await;
         }
@@ -370,7 +370,7 @@ impl Keyspace {
         size: u64,
         blind: bool,
         source: impl Source,
-    ) -> Result<Upload<Cache>, Error> {
+    ) -> Result<Upload, Error> {
         let key = self.keys.encode(key);
         self.objects.check_writable(&key)?;
         let upload = match source.sent().cloned() {
@@ -380,7 +380,7 @@ impl Keyspace {
             }
             None => self.objects.upload(&key, size, blind, source).await,
         }?;
-        let upload = upload.through(self.cache());
+
         if self.attributes.is_some() {
             return Box::pin(self.attach_attributes(upload)).await;
         }
@@ -389,19 +389,13 @@ impl Keyspace {
 
     /// Copies a value to `key` on the nodes that hold it, and returns the upload to commit. Returns
     /// `None` if the caller has to read and upload the value instead.
-    pub async fn duplicate(
-        &self,
-        found: &ObjectRef,
-        key: &[u8],
-    ) -> Result<Option<Upload<Cache>>, Error> {
+    pub async fn duplicate(&self, found: &ObjectRef, key: &[u8]) -> Result<Option<Upload>, Error> {
         let key = self.keys.encode(key);
         self.objects.check_writable(&key)?;
         let Some(upload) = self.objects.duplicate(found, &key).await else {
             return Ok(None);
         };
-        self.attach_attributes(upload.through(self.cache()))
-            .await
-            .map(Some)
+        self.attach_attributes(upload).await.map(Some)
     }
 
     /// Writes `bytes` at `offset` of the value of `key` without rewriting it. The caller must have

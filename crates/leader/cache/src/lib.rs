@@ -39,7 +39,7 @@ pub use crate::{
     cache::{Cache, Settings},
     contents::selection::{KeyFilter, ModelAccess, Viewer},
     keyspace::{
-        ClearScope, Keyspace, ScriptTurn, SetOutcome, ValueInfo,
+        ClearScope, Keyspace, ScriptTurn, SetOutcome, Upload, ValueInfo,
         connection_resources::ConnectionResources,
         smart_client::{Location, WriteTarget},
     },

@@ -2,14 +2,11 @@
 
 use std::ops::Range;
 
-use infinicache_engine::{
-    Budget, CommitOutcome, Error, HotCache, Incident, LatencyTracker, Pool, WriteOptions,
-};
-use infinicache_objects::{Closed, Database, KeyLeases, ObjectRef, Objects, Pinned, RoomCost};
+use infinicache_engine::{Budget, Error, HotCache, MuxLink, Pool};
+use infinicache_objects::{Closed, Database, KeyLeases, Pinned, RoomCost};
 use infinicache_wire::{
-    ChunkId, MemberId, Version, WriteId,
+    ChunkId, MemberId, Version,
     cache_report::{KeptReport, TransferReport},
-    control::{Opened, Placed},
 };
 
 use crate::cache::Cache;
@@ -18,6 +15,21 @@ impl Cache {
     /// Checks that the cache may serve requests.
     pub fn check_open(&self) -> Result<(), Closed> {
         self.objects.check_open()
+    }
+
+    /// Returns the link to `member`, if there is one.
+    pub fn link(&self, member: MemberId) -> Option<MuxLink> {
+        self.objects.link(member)
+    }
+
+    /// Returns the memory budget for values in transit.
+    pub fn budget(&self) -> &Budget {
+        self.objects.budget()
+    }
+
+    /// Returns the process's hot cache.
+    pub fn hot_cache(&self) -> &HotCache {
+        &self.objects.settings().hot_cache
     }
 
     /// Returns the leases under which fronts read without asking.
@@ -160,67 +172,5 @@ impl Cache {
     /// Takes all transfers back from the workers. Call it before their connections are drained.
     pub fn dismiss_workers(&self) {
         self.features.transfers.close();
-    }
-}
-
-impl Pool for Cache {
-    type Link = <Objects as Pool>::Link;
-    type Value = ObjectRef;
-
-    fn link(&self, member: MemberId) -> Option<Self::Link> {
-        self.objects.link(member)
-    }
-
-    fn budget(&self) -> &Budget {
-        self.objects.budget()
-    }
-
-    fn hot_cache(&self) -> Option<&HotCache> {
-        self.objects.hot_cache()
-    }
-
-    fn latencies(&self) -> &LatencyTracker {
-        self.objects.latencies()
-    }
-
-    fn note(&self, incident: Incident) {
-        self.objects.note(incident);
-    }
-
-    fn commits_in_order(&self) -> bool {
-        self.objects.commits_in_order()
-    }
-
-    fn full_stripe(&self) -> usize {
-        self.objects.full_stripe()
-    }
-
-    async fn open(&self, key: &[u8], size: Option<u64>, blind: bool) -> Result<Opened, Error> {
-        self.objects.open(key, size, blind).await
-    }
-
-    async fn reserve(&self, write: WriteId, bytes: u64) -> Result<u64, Error> {
-        self.objects.reserve(write, bytes).await
-    }
-
-    async fn reserve_unused(&self, write: WriteId, bytes: u64) -> Result<u64, Error> {
-        self.objects.reserve_unused(write, bytes).await
-    }
-
-    async fn replace(&self, write: WriteId, index: u8) -> Result<Placed, Error> {
-        self.objects.replace(write, index).await
-    }
-
-    async fn commit(
-        &self,
-        write: WriteId,
-        size: u64,
-        options: &WriteOptions,
-    ) -> Result<CommitOutcome<ObjectRef>, Error> {
-        self.objects.commit(write, size, options).await
-    }
-
-    fn abort(&self, write: WriteId) {
-        self.objects.abort(write);
     }
 }

@@ -314,7 +314,7 @@ async fn send_chunks(
     // Every attempt sends the same units, so it does not matter whose arrive.
     if !permit.has_worker()
         || permit
-            .delegate(cache.objects.next_version(), task(), drop)
+            .delegate(cache.objects.next_version(), task(), &mut drop)
             .await
             .is_none()
     {

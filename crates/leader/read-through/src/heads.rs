@@ -11,7 +11,7 @@ use std::{slice, sync::Arc, time::Duration};
 use bytes::Bytes;
 use infinicache_engine::{Expiry, WriteOptions};
 use infinicache_host::task;
-use infinicache_objects::{Content, Object, ObjectRef, OriginRecord};
+use infinicache_objects::{Content, Object, ObjectRef, Objects, OriginRecord};
 use infinicache_wire::pages::PageSource;
 use tracing::debug;
 
@@ -135,9 +135,7 @@ pub(crate) async fn commit_listing(cache: &ReadThrough, record: &Arc<OriginRecor
             expiry: Expiry::At(0),
             ..WriteOptions::default()
         };
-        upload
-            .through(held.objects)
-            .commit(&options)
+        Objects::commit_upload(upload.through(held.objects), &options)
             .await
             .map(drop)
     };

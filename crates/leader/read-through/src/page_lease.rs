@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use infinicache_engine::{Error, Pool, WriteOptions};
 use infinicache_host::{clock, hash::DashMap};
-use infinicache_objects::{LeaseState, OriginRecord, RecordState};
+use infinicache_objects::{LeaseState, Objects, OriginRecord, RecordState};
 use infinicache_pages::{ChunkSource, Lease};
 use infinicache_wire::{WriteId, pages::LEASE_TIME};
 use parking_lot::Mutex;
@@ -116,7 +116,7 @@ impl PageLease {
             }
             _ => {
                 let upload = self.cache.objects.store(&key, length, &mut source).await?;
-                upload.commit(&options).await?;
+                Objects::commit_upload(upload, &options).await?;
             }
         }
         Ok(())

@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, ops::Range, sync::Arc, time::Duration};
 use futures_util::FutureExt;
 use infinicache_engine::{Error, WriteOptions};
 use infinicache_host::{boxed, clock, task};
-use infinicache_objects::{Database, OriginRecord};
+use infinicache_objects::{Database, Objects, OriginRecord};
 use infinicache_pages::{PageError, StreamedPage};
 use infinicache_transfers::{Demand, Lane, Permit};
 use infinicache_wire::{
@@ -272,7 +272,7 @@ impl Page {
                     .await?
             }
         };
-        sent.commit(&WriteOptions::default()).boxed().await?;
+        Objects::commit_upload(sent, &WriteOptions::default()).await?;
         permit.succeed(size);
         Ok(())
     }

@@ -34,14 +34,14 @@ impl Transfers {
         let upload = take_over(objects.clone(), write, size, code, opened.members.clone());
         opened.reserved = objects.reserve(write, size).await?;
         opened.routes = self.routes_for(opened.members.iter().copied(), write);
-        let keep_open = |_| {
+        let mut keep_open = |_| {
             objects
                 .find_write(write)
                 .iter()
                 .for_each(|write| write.touch());
         };
         Ok(permit
-            .delegate(objects.next_version(), task(opened), keep_open)
+            .delegate(objects.next_version(), task(opened), &mut keep_open)
             .await
             .map(|_| upload))
     }
@@ -69,7 +69,11 @@ impl Transfers {
         };
         let mut permit = self.acquire(demand).await;
         if permit
-            .delegate(objects.next_version(), Task::Mirror(target.into()), drop)
+            .delegate(
+                objects.next_version(),
+                Task::Mirror(target.into()),
+                &mut drop,
+            )
             .await
             .is_none()
             || !is_cached()

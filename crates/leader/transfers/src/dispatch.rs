@@ -292,11 +292,12 @@ impl Permit {
 
     /// Makes the worker run `task`, and returns the text of its [`Outcome::Done`]. Returns `None` if it fails or
     /// falls silent. `on_report` gets each [`Report::bytes`].
+    #[boxed]
     pub async fn delegate(
         &mut self,
         id: Version,
         task: Task,
-        mut on_report: impl FnMut(u64),
+        on_report: &mut (dyn FnMut(u64) + Send),
     ) -> Option<String> {
         let worker = self.slot.worker?;
         let (sender, mut reports) = watch::channel(Report::default());

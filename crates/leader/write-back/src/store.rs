@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use infinicache_engine::{Error, WriteOptions};
-use infinicache_objects::{ExtentList, Object};
+use infinicache_objects::{ExtentList, Object, Objects};
 use infinicache_wire::{Attributes, Expiry, Version};
 
 use crate::{backlog::Backlog, keys::EntryKey, write_back::WriteBack};
@@ -37,7 +37,7 @@ impl Head {
             expiry: Expiry::At(0),
             ..WriteOptions::default()
         };
-        Box::pin(upload.commit(&options)).await.map(drop)
+        Objects::commit_upload(upload, &options).await.map(drop)
     }
 }
 

@@ -7,7 +7,7 @@ use std::fmt::Write;
 
 use infinicache_cache::{Cache, Rate, TenantUsage};
 use infinicache_daemon::{exposition, process_metrics};
-use infinicache_engine::Pool;
+
 use infinicache_pool::{Member, Nodes};
 use infinicache_wire::control::NodeState;
 use prometheus_client::registry::Registry;
@@ -62,7 +62,7 @@ pub(super) fn render(
     write_nodes(&mut text, nodes);
     write_tenants(&mut text, &cache.tenants());
     text.extend(certificate.map(Certificate::metrics));
-    text.extend(cache.hot_cache().map(hot_cache::metrics));
+    text += &hot_cache::metrics(cache.hot_cache());
     text += &process_metrics();
     deprecated::METRICS.add_to(&text)
 }

@@ -10,7 +10,7 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use infinicache_cache::{Cache, Policies};
-use infinicache_engine::{Budget, HotCache, Pool};
+use infinicache_engine::{Budget, HotCache};
 use infinicache_host::{task, watch};
 use infinicache_http::{Announcement, ServerOptions, Store};
 use infinicache_pages::LeaderPages;
@@ -70,7 +70,7 @@ impl<'a> ProxyGateway<'a> {
             is_front_only: false,
             secret: secret.clone(),
             encryption: config.tls.encrypt_links.into(),
-            hot_cache: cache.hot_cache().cloned(),
+            hot_cache: Some(cache.hot_cache().clone()),
             policies,
             failover_wait: config.recovery_deadline,
             drain_timeout: SINGLE_DRAIN_TIMEOUT,

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use infinicache_engine::{CommitOutcome, Error, Pool, WriteOptions};
 use infinicache_membership::label;
-use infinicache_objects::{Database, PartWrite, Slice};
+use infinicache_objects::{Database, Objects, PartWrite, Slice};
 use infinicache_wire::{
     Attributes, WriteId,
     compose::{ComposeReply, Composition},
@@ -58,7 +58,7 @@ impl Keyspace {
             .objects
             .upload_head(&part.key, list, attributes)
             .await?;
-        let outcome = head.commit(options).await?;
+        let outcome = Objects::commit_upload(head, options).await?;
         Ok(match outcome {
             CommitOutcome::Stored { version, .. } => CommitReply::Stored { version },
             CommitOutcome::ConditionFailed { .. } => CommitReply::ConditionFailed,

@@ -59,7 +59,10 @@ impl ChunkHolders {
             Some(true) => {}
             Some(false) => return false,
             None => {
-                self.membership.remove_unresponsive(&[member.id]).await;
+                self.membership
+                    .clone()
+                    .remove_unresponsive(&[member.id])
+                    .await;
                 return false;
             }
         }

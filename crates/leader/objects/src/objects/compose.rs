@@ -106,7 +106,8 @@ impl Objects {
             // A newer leader may have the sources.
             Err(reply) => return held.confirm_lease().await.map(|()| reply),
         };
-        let CommitOutcome::Stored { version, .. } = upload.commit(options).await? else {
+        let CommitOutcome::Stored { version, .. } = Self::commit_upload(upload, options).await?
+        else {
             return Ok(ComposeReply::ConditionFailed);
         };
         // The parts did not count toward the quotas of prefixes within their bucket.
@@ -157,32 +158,15 @@ impl Composer<'_> {
 
     /// Checks the quotas with `evict=never` that have not counted the parts with this `prefix`.
     fn check_kept_quotas(&self, prefix: &[u8], size: u64) -> Result<(), Error> {
-        let replaced = self
-            .cache
-            .shared
-            .metadata
-            .catalog
-            .peek(self.key)
-            .map_or(0, |it| it.quota_bytes());
-        for quota in self.cache.shared.metadata.quotas.of(self.key) {
-            let others = self
-                .cache
-                .shared
-                .metadata
-                .catalog
-                .tally(&quota.prefix)
-                .bytes
-                .saturating_sub(replaced);
-            if self
-                .cache
-                .shared
-                .metadata
-                .catalog
-                .retention()
-                .never
-                .contains(&quota.prefix)
-                && (Role::of(prefix) == Role::Segment
-                    || quota.prefix.strip(Database::key(prefix)).is_none())
+        let metadata = &self.cache.shared.metadata;
+        let catalog = &metadata.catalog;
+        let replaced = catalog.peek(self.key).map_or(0, |it| it.quota_bytes());
+        for quota in metadata.quotas.of(self.key) {
+            let others = catalog.tally(&quota.prefix).bytes.saturating_sub(replaced);
+            let has_counted_parts = Role::of(prefix) != Role::Segment
+                && quota.prefix.strip(Database::key(prefix)).is_some();
+            if catalog.retention().keeps_all_of(&quota.prefix)
+                && !has_counted_parts
                 && quota.max_bytes.is_some_and(|most| others + size > most)
             {
                 return Err(quota.used_up());

@@ -43,7 +43,7 @@ impl Objects {
         let catalog = &self.shared.metadata.catalog;
         let is_too_large = quotas.any(|quota| {
             // With evict=never, the other values cannot make room afterwards.
-            let others = if catalog.retention().never.contains(&quota.prefix) {
+            let others = if catalog.retention().keeps_all_of(&quota.prefix) {
                 catalog.tally(&quota.prefix).bytes.saturating_sub(size) + quota.incoming()
             } else {
                 0
@@ -76,7 +76,7 @@ impl Objects {
             ..WriteOptions::default()
         };
         let head = self.upload_head(object.key(), Some(list), None).await?;
-        head.commit(&options).await?;
+        Self::commit_upload(head, &options).await?;
         self.shared.writes.reservations.enforce_quotas(object.key());
         Ok(true)
     }
@@ -122,6 +122,8 @@ impl Objects {
 
     async fn commit_piece(&self, upload: Upload<Self>, piece: &Slice) -> Result<(), Error> {
         self.write_as_extent(upload.write(), &piece.extent)?;
-        upload.commit(&WriteOptions::default()).await.map(drop)
+        Self::commit_upload(upload, &WriteOptions::default())
+            .await
+            .map(drop)
     }
 }

@@ -224,8 +224,7 @@ impl Reservations {
                 .metadata
                 .catalog
                 .retention()
-                .never
-                .contains(&quota.prefix);
+                .keeps_all_of(&quota.prefix);
             if never_evicts && !self.metadata.may_keep(quota.incoming()) {
                 let text = "values with evict=never would not fit after the loss of nodes";
                 return Err(Error::OutOfMemory(text.into()));

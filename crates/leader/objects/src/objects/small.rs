@@ -57,7 +57,7 @@ impl Objects {
         // Boxed, or the future for every small value would be several times larger.
         let uploading = async {
             let upload = self.upload(key, size, options.is_blind(), value).await?;
-            upload.commit(options).await
+            Self::commit_upload(upload, options).await
         };
         Box::pin(uploading).await
     }

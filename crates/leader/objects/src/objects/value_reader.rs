@@ -4,6 +4,7 @@ use std::{collections::VecDeque, io, ops::Range, sync::Arc};
 
 use bytes::{Buf, Bytes};
 use infinicache_engine::{Error, Pieces, Reader, Source, zeros};
+use infinicache_host::boxed;
 use infinicache_host::hash::HashMap;
 use infinicache_wire::WriteId;
 
@@ -11,9 +12,9 @@ use super::{Objects, stored_extents::StoredExtent};
 use crate::object::{Object, ObjectRef};
 
 /// A reader of a range of a value.
-pub struct ValueReader(Layout);
+pub struct ValueReader(ReaderKind);
 
-enum Layout {
+enum ReaderKind {
     Whole(Reader<Objects>),
     Listed(Box<ListReader>),
 }
@@ -57,25 +58,26 @@ impl ValueReader {
         Ok(Self(match object.extents() {
             None => {
                 let reader = Reader::new(cache.clone(), ObjectRef(object.clone()), range);
-                Layout::Whole(configure(reader))
+                ReaderKind::Whole(configure(reader))
             }
-            Some(_) => Layout::Listed(Box::new(ListReader::new(cache, object, range)?)),
+            Some(_) => ReaderKind::Listed(Box::new(ListReader::new(cache, object, range)?)),
         }))
     }
 
     /// Returns the number of bytes left to read.
     pub fn remaining(&self) -> u64 {
         match &self.0 {
-            Layout::Whole(reader) => reader.remaining(),
-            Layout::Listed(reader) => reader.range.end - reader.range.start,
+            ReaderKind::Whole(reader) => reader.remaining(),
+            ReaderKind::Listed(reader) => reader.range.end - reader.range.start,
         }
     }
 
     /// Returns the next bytes, or `None` at the end of the range.
+    #[boxed]
     pub async fn next(&mut self) -> Result<Option<Vec<Bytes>>, Error> {
         match &mut self.0 {
-            Layout::Whole(reader) => reader.next().await,
-            Layout::Listed(reader) => Ok(Box::pin(reader.next()).await?.map(|it| vec![it])),
+            ReaderKind::Whole(reader) => reader.next().await,
+            ReaderKind::Listed(reader) => Ok(Box::pin(reader.next()).await?.map(|it| vec![it])),
         }
     }
 

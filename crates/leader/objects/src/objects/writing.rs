@@ -1,6 +1,7 @@
 //! The steps of a write, for callers that need more than [`Pool`] offers.
 
 use std::{
+    convert::Infallible,
     sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
@@ -13,6 +14,7 @@ use infinicache_wire::{Attributes, MemberId, WriteId, control::Opened};
 use super::{Objects, open::Migration};
 use crate::{
     capacity::open_writes::{OpenWrite, PartWrite, ReserveMode},
+    object::ObjectRef,
     object::{Content, Object},
 };
 
@@ -112,6 +114,15 @@ impl Objects {
         self.upload_from(key, size, false, &mut source).await
     }
 
+    /// Calls [`Upload::commit`]. Other crates use this, because each would compile the whole commit again.
+    #[boxed]
+    pub async fn commit_upload(
+        upload: Upload<Self>,
+        options: &WriteOptions,
+    ) -> Result<CommitOutcome<ObjectRef, Infallible>, Error> {
+        upload.commit(options).await
+    }
+
     /// Returns a handle without locks, whose writes rewrite existing values as `migration` says.
     pub fn for_migration(&self, migration: Migration) -> Self {
         Self {
@@ -147,7 +158,7 @@ impl Objects {
             replaces,
             ..WriteOptions::default()
         };
-        let outcome = upload.through(held).commit(&options).await?;
+        let outcome = Self::commit_upload(upload.through(held), &options).await?;
         Ok(matches!(outcome, CommitOutcome::Stored { .. }))
     }
 

@@ -186,7 +186,7 @@ impl Transfer {
             .delegate(
                 cache.objects.next_version(),
                 task,
-                self.on_sent(range.start),
+                &mut self.on_sent(range.start),
             )
             .await
     }

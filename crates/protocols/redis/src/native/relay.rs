@@ -17,7 +17,7 @@ use std::{
 
 use infinicache_cache::Cache;
 use infinicache_connection::{ConnectionParts, Error, Timeouts};
-use infinicache_engine::{Budget, NodeLink, Pool, budget::Reservation};
+use infinicache_engine::{Budget, NodeLink, budget::Reservation};
 use infinicache_host::{clock, task};
 use infinicache_socket::maybe_tls::{MaybeTlsReader, MaybeTlsWriter};
 use infinicache_wire::{Decoder, Frame, FrameError, MAX_PAYLOAD, Outbox, Reply, Request};

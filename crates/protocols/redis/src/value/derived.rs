@@ -35,7 +35,7 @@ pub(crate) async fn store(
         failure: None,
     };
     match keyspace.upload(key, size, false, &mut source).await {
-        Ok(upload) => drop(upload.commit(&options).await?),
+        Ok(upload) => drop(keyspace.commit(upload, &options).await?),
         Err(error) => return Err(source.failed(error)),
     }
     Ok(())

@@ -112,6 +112,11 @@ impl Retention {
             && pinned.as_ref().unwrap_or(&no_pins) == other.pinned.as_ref().unwrap_or(&no_pins)
     }
 
+    /// Returns whether all values that count toward `quota` are kept, so that none can make room for another.
+    pub(crate) fn keeps_all_of(&self, quota: &Prefix) -> bool {
+        self.never.contains(quota)
+    }
+
     /// Returns whether the stored `key` is that of a pinned object, or of one of its pages.
     pub fn is_pinned(&self, key: &[u8]) -> bool {
         self.pinned.as_ref().is_some_and(|it| it.covers(key))

@@ -150,7 +150,7 @@ async fn write(
     };
     let there = &there.with_attributes_of(&value);
     if let Some(upload) = there.duplicate(&value, to).await? {
-        upload.commit(&options).await?;
+        there.commit(upload, &options).await?;
         return Ok(());
     }
     let parts = vec![Segment::Of(0..value.size())];

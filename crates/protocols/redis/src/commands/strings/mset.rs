@@ -14,9 +14,9 @@ use std::iter;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use infinicache_cache::{Cache, Keyspace};
+use infinicache_cache::{Keyspace, Upload};
 use infinicache_connection::{Connection, Error, Input, Output};
-use infinicache_engine::{Condition, Upload, WriteOptions};
+use infinicache_engine::{Condition, WriteOptions};
 use infinicache_host::hash::HashMap;
 use infinicache_resp::{ClientMemory, Command, ITEM_COST, MemoryClaim};
 use infinicache_wire::write_options::WriteOptionsError;
@@ -44,7 +44,7 @@ const MAX_BUFFERED_BYTES: usize = 8 << 20;
 /// The latest value received for a key, not yet committed.
 enum Pending {
     Kept(Bytes),
-    Uploaded(Upload<Cache>),
+    Uploaded(Upload),
 }
 
 impl MSetForm {
@@ -133,11 +133,9 @@ async fn store_all(
         async move {
             match value {
                 Pending::Kept(bytes) => keyspace.put(&key, bytes, write_options).await.map(drop),
-                Pending::Uploaded(upload) => keyspace
-                    .adopt(upload)
-                    .commit(&write_options)
-                    .await
-                    .map(drop),
+                Pending::Uploaded(upload) => {
+                    keyspace.commit(upload, &write_options).await.map(drop)
+                }
             }
         }
     };

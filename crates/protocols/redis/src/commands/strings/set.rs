@@ -18,9 +18,9 @@
 //! arguments that are most likely an expiry.
 
 use bytes::Bytes;
-use infinicache_cache::{Cache, Keyspace, SetOutcome};
+use infinicache_cache::{Keyspace, SetOutcome, Upload};
 use infinicache_connection::{Connection, Error, Input, Output};
-use infinicache_engine::{Condition, Expiry, Upload, WriteOptions};
+use infinicache_engine::{Condition, Expiry, WriteOptions};
 use infinicache_resp::Command;
 use redis_protocol::resp2::types::BytesFrame;
 
@@ -166,7 +166,7 @@ impl Set<'_> {
 /// An uploaded but uncommitted value.
 pub(crate) struct ReceivedSet {
     pub(crate) key: Bytes,
-    upload: Upload<Cache>,
+    upload: Upload,
     size: u64,
     options: SetOptions,
     form: SetForm,
@@ -200,14 +200,14 @@ impl ReceivedSet {
             comparison,
         } = self.options;
         let Some(comparison) = comparison else {
-            return Ok(keyspace.adopt(self.upload).commit(&write_options).await?);
+            return Ok(keyspace.commit(self.upload, &write_options).await?);
         };
         let held = keyspace.hold(std::slice::from_ref(&self.key)).await;
         let current = held.find(&self.key).await?;
         if !comparison.holds(&held, current.clone()).await? {
             return Ok(SetOutcome::ConditionFailed { current });
         }
-        Ok(held.adopt(self.upload).commit(&write_options).await?)
+        Ok(held.commit(self.upload, &write_options).await?)
     }
 }
 
