@@ -87,6 +87,12 @@ measure-encryption *ARGUMENTS:
 measure-scale *ARGUMENTS:
     cargo run --profile simulation -p infinicache-sim --example scale -- {{ARGUMENTS}}
 
+# Measure what the pods request during a bursty trace of model loads
+measure-bursts *ARGUMENTS:
+    cargo build --release --locked --features kubernetes
+    cargo build --profile simulation --locked -p infinicache-sim --example scale
+    benchmarks/bursts target/release/infinicache target/simulation/examples/scale {{ARGUMENTS}}
+
 [private]
 rivals: tools
     target/tools/s3/bin/python -m pip install --quiet --upgrade --no-deps --target target/rivals -r benchmarks/requirements.txt

@@ -4,21 +4,28 @@
 //! timeout is the product's own. CPU time is free, and payloads may be [blank](infinicache_host::blank).
 //!
 //! - `model`: the files and their bytes; `origin`: an S3 that has them;
+//! - `role`: the addresses of the hosts; `pods`: nodes that scale to zero;
 //! - `cluster`: the hosts and their processes;
 //! - `readers`: the request patterns of the clients;
 //! - `work`: runs loads and saves on all hosts, and measures them;
-//! - `transfers`: measures pins, flushes and repair.
+//! - `transfers`: measures pins, flushes and repair;
+//! - `replay`: measures the pods that a trace of loads keeps running.
 
 mod cluster;
 mod model;
 mod origin;
+mod pods;
 mod readers;
+mod replay;
+mod role;
 mod transfers;
 mod work;
 
 pub use self::{
     cluster::{Cluster, Shape},
     model::Model,
+    pods::PodTimes,
     readers::Reader,
+    replay::{Loaded, Replayed, Sample, Trace},
     work::Measured,
 };

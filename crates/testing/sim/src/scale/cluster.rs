@@ -24,7 +24,9 @@ use tokio::time::sleep;
 
 use super::{
     model::{Content, Model},
-    origin::{self, Origin},
+    origin::{self, Origin, Requested},
+    pods::{self, PodTimes, Pods},
+    role::Role,
 };
 use crate::{
     platform::{PROXIES, ProxyFlags},
@@ -53,9 +55,13 @@ const CLIENT_BUDGET: usize = 128 << 20;
 /// The size and speed of a cluster. Every node and proxy has a host of its own.
 #[derive(Clone, Copy, Debug)]
 pub struct Shape {
-    /// The number of nodes, which have 64 GiB each.
+    /// The number of nodes.
     pub nodes: usize,
-    /// True if `--min-nodes` is that number. Otherwise it is not set.
+    /// The bytes that each can hold.
+    pub node_capacity: u64,
+    /// If set, nodes start when they are woken, and [`Cluster::replay`] stops idle ones. Otherwise all run.
+    pub pod_times: Option<PodTimes>,
+    /// True if `--min-nodes` is that number. Otherwise only `flags` can set it.
     pub has_min_nodes: bool,
     /// The number of client hosts.
     pub hosts: usize,
@@ -81,6 +87,9 @@ impl Shape {
     /// The reference cluster.
     pub const REFERENCE: Self = Self {
         nodes: 64,
+        // What a limit of 64 GiB leaves.
+        node_capacity: 56 << 30,
+        pod_times: None,
         has_min_nodes: true,
         hosts: 128,
         has_fronts: true,
@@ -105,23 +114,17 @@ impl Shape {
         blank::set_enabled(false);
         run.output
     }
-}
 
-/// The role of a host.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Role {
-    Node = 1,
-    Proxy,
-    Client,
-}
-
-impl Role {
-    pub(super) fn address(self, number: usize) -> IpAddr {
-        [10, self as u8, (number >> 8) as u8, number as u8].into()
-    }
-
-    pub(super) fn process(self, number: usize) -> Process {
-        Process::new(format!("{self:?} {number}"), self.address(number), 0)
+    fn node_config(&self, node: usize) -> infinicache_node::Config {
+        let address = Role::Node.address(node);
+        let flags = format!(
+            "node --name=n{node} --host=h{node} --listen-address={address} --port={WAKES} \
+             --direct-port={DIRECT} --memory={}B --secret={SECRET}",
+            self.node_capacity
+        );
+        let mut config = infinicache_node::Config::parse_from(flags.split_whitespace());
+        config.max_clients = self.max_clients;
+        config
     }
 }
 
@@ -132,6 +135,8 @@ pub struct Cluster {
     pub(super) shape: Shape,
     pub(super) content: Content,
     pub(super) nodes: Vec<Process>,
+    pub(super) pods: Option<Arc<Pods>>,
+    pub(super) requested: Requested,
 }
 
 impl Cluster {
@@ -149,8 +154,18 @@ impl Cluster {
             nodes: (0..shape.nodes)
                 .map(|node| Role::Node.process(node))
                 .collect(),
+            pods: shape.pod_times.map(|times| {
+                let configs = (0..shape.nodes).map(|node| shape.node_config(node));
+                Pods::start(configs.collect(), times)
+            }),
+            requested: Requested::default(),
         };
-        (0..shape.nodes).for_each(|node| cluster.start_node(node));
+        for node in 0..shape.nodes {
+            cluster.set_node_link(node, shape.node_link);
+            if cluster.pods.is_none() {
+                cluster.start_node(node);
+            }
+        }
         cluster.start_proxies();
         HAS_FRONTS.set(shape.has_fronts);
         let fronts = if shape.has_fronts { shape.hosts } else { 0 };
@@ -191,15 +206,7 @@ impl Cluster {
     }
 
     fn start_node(&self, node: usize) {
-        self.set_node_link(node, self.shape.node_link);
-        let address = Role::Node.address(node);
-        // That capacity is what a limit of 64 GiB leaves.
-        let flags = format!(
-            "node --name=n{node} --host=h{node} --listen-address={address} --port={WAKES} \
-             --direct-port={DIRECT} --memory=56GiB --secret={SECRET}"
-        );
-        let mut config = infinicache_node::Config::parse_from(flags.split_whitespace());
-        config.max_clients = self.shape.max_clients;
+        let config = self.shape.node_config(node);
         self.nodes[node].spawn(async {
             let node = Node::bind(config).await.expect("its ports are free");
             node.run(Box::pin(pending())).await.expect("a node failed");
@@ -207,10 +214,18 @@ impl Cluster {
     }
 
     fn start_proxies(&self) {
-        let Shape { nodes, flags, .. } = self.shape;
+        let Shape {
+            nodes,
+            node_capacity,
+            flags,
+            ..
+        } = self.shape;
         let peer = |proxy| SocketAddr::new(Role::Proxy.address(proxy), PEERS);
         network::register_name(PROXIES, (0..REPLICAS).map(peer).collect());
-        let entry = |node| format!("n{node}=http://{}:{WAKES}", Role::Node.address(node));
+        let entry = |node| match self.pods {
+            Some(_) => format!("n{node}=http://{}", pods::service(node)),
+            None => format!("n{node}=http://{}:{WAKES}", Role::Node.address(node)),
+        };
         let list = Vec::from_iter((0..nodes).map(entry)).join(",");
         let witness = Arc::new(SimulatedWitness::new());
         // The first write waits for it, and its random faults last longer than a whole save.
@@ -219,10 +234,12 @@ impl Cluster {
             let address = Role::Proxy.address(proxy);
             let flags = format!(
                 "--node-listen={address}:{NODES} --peer-listen={address}:{PEERS} --nodes={list} \
-                 --node-memory=56GiB {flags}"
+                 --node-memory={node_capacity}B {flags}"
             );
             let mut options = self.options(address, &flags);
-            options.proxy.min_nodes = self.shape.has_min_nodes.then_some(nodes);
+            if self.shape.has_min_nodes {
+                options.proxy.min_nodes = Some(nodes);
+            }
             let witness = witness.clone();
             Role::Proxy.process(proxy).spawn(async {
                 replica::run_with_witness(options, witness, Box::pin(pending()))
@@ -242,6 +259,7 @@ impl Cluster {
         let origin = Origin {
             model: self.shape.model,
             content: self.content.clone(),
+            requested: self.requested.clone(),
         };
         options.proxy.tiers.origins.origin_source = Some(Arc::new(origin));
         drop(options.proxy.resolve().expect("there is no password file"));

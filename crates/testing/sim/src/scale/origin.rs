@@ -1,9 +1,10 @@
 //! An S3 with its rates and delays. It has the files of a model, and discards what is written to it.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr},
     ops::Range,
+    sync::Arc,
     time::Duration,
 };
 
@@ -17,6 +18,7 @@ use infinicache_origin::{
     source::{Request, Response, Source, empty_response},
 };
 use infinicache_socket::simulation::links::{self, Rates};
+use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use super::model::{Content, Model};
@@ -40,6 +42,21 @@ const PIECE_BYTES: usize = 1 << 20;
 pub(super) struct Origin {
     pub(super) model: Model,
     pub(super) content: Content,
+    pub(super) requested: Requested,
+}
+
+/// The bytes of each file that all processes have requested.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Requested(Arc<Mutex<BTreeMap<usize, u64>>>);
+
+impl Requested {
+    pub(super) fn bytes_of(&self, files: Range<usize>) -> u64 {
+        self.0.lock().range(files).map(|(_, bytes)| bytes).sum()
+    }
+
+    fn add(&self, file: usize, bytes: u64) {
+        *self.0.lock().entry(file).or_default() += bytes;
+    }
 }
 
 fn caller() -> IpAddr {
@@ -66,6 +83,7 @@ impl Source for Origin {
         let host = caller();
         let content = self.content.clone();
         let body = |range: Range<u64>| {
+            self.requested.add(file, range.end - range.start);
             let end = range.end as usize;
             let starts = (range.start as usize..end).step_by(PIECE_BYTES);
             let pieces = starts

@@ -34,8 +34,8 @@ impl Reader {
     /// Reads and checks all files. Panics on any error.
     pub(super) async fn load(self, bucket: &'static str, model: Model, content: Content) {
         match self {
-            Self::Library => with_library(bucket, model, content, load::REQUEST_BYTES).await,
-            Self::Staged => with_library(bucket, model, content, load::STAGING_BYTES).await,
+            Self::Library => with_library(bucket, 0, model, content, load::REQUEST_BYTES).await,
+            Self::Staged => with_library(bucket, 0, model, content, load::STAGING_BYTES).await,
             Self::Ranges(concurrency) => in_ranges(bucket, model, &content, concurrency).await,
             Self::Files => {
                 let content = &content;
@@ -49,7 +49,18 @@ impl Reader {
     }
 }
 
-async fn with_library(bucket: &str, model: Model, content: Content, request_bytes: usize) {
+/// Like [`Reader::Library`], for a model whose files are numbered from `first`.
+pub(super) async fn load_files(bucket: &str, first: usize, model: Model, content: Content) {
+    with_library(bucket, first, model, content, load::REQUEST_BYTES).await;
+}
+
+async fn with_library(
+    bucket: &str,
+    first: usize,
+    model: Model,
+    content: Content,
+    request_bytes: usize,
+) {
     let bucket = &connect(bucket);
     let open = |file: usize| async move {
         let info = bucket
@@ -58,7 +69,7 @@ async fn with_library(bucket: &str, model: Model, content: Content, request_byte
             .expect("cannot find a file");
         Arc::new(bucket.reader(&info.key, &info.etag, Vec::from_iter(Some(0..info.size))))
     };
-    let readers = join_all((0..model.files).map(open)).await;
+    let readers = join_all((first..first + model.files).map(open)).await;
     let requests = model.ranges(request_bytes);
     let order = load::order(&Vec::from_iter(
         requests.iter().map(|(_, range)| range.len() as u64),
@@ -80,7 +91,7 @@ async fn with_library(bucket: &str, model: Model, content: Content, request_byte
                 .read_ranges_into(&mut [(range.start as u64, &mut *bytes)])
                 .await
                 .expect("a read failed");
-            content.check(file, range.start, bytes);
+            content.check(first + file, range.start, bytes);
             buffers.lock().push(buffer);
         })
     };

@@ -15,9 +15,10 @@ use infinicache_wire::{
 use tokio::time::sleep;
 
 use super::{
-    cluster::{Cluster, REPLICAS, Role, SECRET, connect},
+    cluster::{Cluster, REPLICAS, SECRET, connect},
     model::Model,
     origin::OLD,
+    role::Role,
     work::Measured,
 };
 use crate::{
@@ -165,7 +166,7 @@ fn leader() -> LeaderClient {
     )
 }
 
-async fn report() -> CacheReport {
+pub(super) async fn report() -> CacheReport {
     for proxy in 0..REPLICAS {
         let (_, text) = pages::get(
             SocketAddr::new(Role::Proxy.address(proxy), ADMIN),

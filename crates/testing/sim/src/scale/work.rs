@@ -8,10 +8,11 @@ use infinicache_host::clock;
 use infinicache_socket::simulation::links::{self, Traffic};
 
 use super::{
-    cluster::{Cluster, REPLICAS, Role, connect, front},
+    cluster::{Cluster, REPLICAS, connect, front},
     model::Model,
     origin,
     readers::Reader,
+    role::Role,
 };
 use crate::s3::Request;
 

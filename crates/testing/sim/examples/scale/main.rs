@@ -4,9 +4,11 @@
 //! $ cargo run --profile simulation -p infinicache-sim --example scale
 //! ```
 
+mod replay;
+
 use std::process::ExitCode;
 
-use clap::{Parser, ValueEnum};
+use clap::{Parser, Subcommand, ValueEnum};
 use infinicache_sim::scale::{Measured, Model, Reader, Shape};
 
 /// The bytes per second of S3, and of a client whose 32 connections to it never pause.
@@ -24,6 +26,15 @@ struct Options {
     /// Random seed
     #[arg(long, default_value_t = 1)]
     seed: u64,
+    #[command(subcommand)]
+    command: Option<Command>,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Replay loads on nodes that scale to zero. Reads a JSON list of pairs: the start in milliseconds, and the
+    /// number of the model
+    Replay(replay::Replay),
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -56,6 +67,13 @@ enum Row {
 
 fn main() -> ExitCode {
     let options = Options::parse();
+    if let Some(Command::Replay(replay)) = options.command {
+        if let Err(error) = replay.run(options.seed) {
+            eprintln!("invalid trace: {error}");
+            return ExitCode::FAILURE;
+        }
+        return ExitCode::SUCCESS;
+    }
     let mut shape = Shape {
         seed: options.seed,
         ..Shape::REFERENCE
