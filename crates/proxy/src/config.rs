@@ -235,7 +235,7 @@ pub struct Config {
     #[arg(
         long,
         env = "INFINICACHE_CONSOLIDATE_BELOW",
-        default_value_t = 50,
+        default_value_t = 70,
         value_parser = clap::value_parser!(u8).range(0..=70)
     )]
     pub consolidate_below: u8,

@@ -1,8 +1,8 @@
-//! Small forms of the measurements in `examples/scale.rs`, and overload. All times are virtual.
+//! Small forms of the measurements in `examples/scale`, and overload. All times are virtual.
 
 use std::time::Duration;
 
-use infinicache_sim::scale::{Model, Reader, Shape};
+use infinicache_sim::scale::{Model, PodTimes, Reader, Shape, Trace};
 use tokio::time::sleep;
 
 /// A cluster whose nodes' links are the limit, with real and checked bytes.
@@ -213,4 +213,40 @@ fn whole_files_outgrow_the_memory_of_their_front() {
     assert_eq!(load.origin_bytes, model.bytes() as u64);
     // The 15 pages that it can hold would get 1.2 GB/s.
     assert!(load.rate() > 1.5e9, "{load:?}");
+}
+
+#[test]
+fn nodes_stop_after_a_burst_until_the_others_are_well_filled() {
+    let seconds = Duration::from_secs;
+    let shape = Shape {
+        nodes: 16,
+        node_capacity: 32 << 20,
+        pod_times: Some(PodTimes {
+            start: Duration::from_millis(100),
+            window: seconds(1),
+            retention: seconds(1),
+        }),
+        has_min_nodes: false,
+        hosts: 1,
+        model: Model {
+            files: 16,
+            file_bytes: 16 << 20,
+        },
+        flags: "--data=4 --parity=1 --min-nodes=0 --keep-unread=6s --consolidate-after=1s",
+        ..Shape::REFERENCE
+    };
+    let burst = (0..16).map(|model| (Duration::from_millis(200 * model as u64), model));
+    let remaining = (1..5).flat_map(|round| (0..8).map(move |model| (seconds(5 * round), model)));
+    let trace = Trace {
+        loads: burst.chain(remaining).collect(),
+        model_files: 1,
+        interval: seconds(1),
+        duration: seconds(25),
+    };
+    let replayed = shape.run(async |cluster| cluster.replay(&trace).await);
+
+    assert_eq!(replayed.origin_bytes, shape.model.bytes() as u64);
+    let settled = replayed.samples.last().unwrap();
+    let usage = settled.stored as f64 / (settled.pods as u64 * shape.node_capacity) as f64;
+    assert!(usage > 0.55, "{settled:?}");
 }
