@@ -2,7 +2,8 @@
 //!
 //! A *round* lasts for as many transfers as the limit allows at once. The limit then moves up if the last
 //! two rounds show that the throughput follows it, and otherwise down. So it keeps circling the point
-//! at which the origin, or the network, is saturated.
+//! at which the origin, or the network, is saturated. After the limit has at least doubled, a round lasts only
+//! for the transfers that were added, so each such step takes one round trip.
 
 use std::time::{Duration, Instant};
 
@@ -41,6 +42,9 @@ struct Round {
     number: u64,
     /// The most transfers that have run at once.
     peak: usize,
+    /// The slots that the previous round occupied, if the limit has at least doubled. Their next transfers start
+    /// later, and can end a whole round trip after the added ones.
+    inherited: usize,
     finished: usize,
     bytes: u64,
     elapsed: Duration,
@@ -82,7 +86,12 @@ impl Window {
         self.round.finished += 1;
         self.round.bytes += bytes + REQUEST_BYTES;
         self.round.elapsed += elapsed;
-        if self.round.finished >= self.round.peak {
+        let length = if self.round.peak < self.limit {
+            self.round.peak
+        } else {
+            self.round.peak - self.round.inherited
+        };
+        if self.round.finished >= length {
             let limit = self.next_limit(now);
             self.begin_round(limit, now);
         }
@@ -138,17 +147,68 @@ impl Window {
         if limit < self.limit {
             self.reduced_at = Some(now);
         }
-        self.limit = limit;
         self.round = Round {
             number: self.round.number + 1,
+            inherited: if limit >= 2 * self.limit {
+                self.limit
+            } else {
+                0
+            },
             ..Round::default()
         };
+        self.limit = limit;
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::VecDeque;
+
     use super::*;
+
+    /// Returns the transfers under way in each of 200 round trips. Each that ends is replaced immediately, and the
+    /// origin queues those beyond `saturation`.
+    fn under_way(saturation: usize) -> Vec<usize> {
+        let mut window = Window::default();
+        let mut now = Instant::now();
+        let mut running = VecDeque::new();
+        let refill = |window: &mut Window, running: &mut VecDeque<_>, now| {
+            while running.len() < window.limit() {
+                running.push_back((window.start(running.len() + 1), now));
+            }
+        };
+        refill(&mut window, &mut running, now);
+        let round_trip = |_| {
+            let count = running.len();
+            now += Duration::from_millis(100);
+            for _ in 0..count.min(saturation) {
+                let (round, began) = running.pop_front().unwrap();
+                window.succeed(round, 8 << 20, now - began, now);
+                refill(&mut window, &mut running, now);
+            }
+            count
+        };
+        (0..200).map(round_trip).collect()
+    }
+
+    #[test]
+    fn each_large_step_takes_one_round_trip() {
+        assert_eq!(under_way(2000)[..7], [4, 16, 64, 128, 256, 512, 1024]);
+    }
+
+    #[test]
+    fn limit_settles_at_an_origin_that_queues() {
+        for saturation in [5, 12, 100, 320, 2000] {
+            let counts = under_way(saturation);
+            let near = saturation * 6 / 10..=saturation * 3;
+            // The limit can quadruple once beyond the saturation, and then take a small step.
+            assert!(
+                counts.iter().all(|count| *count <= saturation * 7)
+                    && counts[100..].iter().all(|count| near.contains(count)),
+                "{saturation}: {counts:?}"
+            );
+        }
+    }
 
     /// Returns the limits of 100 rounds at an origin that `saturation` transfers saturate.
     fn limits(window: &mut Window, saturation: usize) -> Vec<usize> {

@@ -15,6 +15,8 @@ mod cluster;
 mod model;
 mod origin;
 mod pods;
+#[cfg(test)]
+mod ramp;
 mod readers;
 mod replay;
 mod role;
