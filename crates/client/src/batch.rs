@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use futures_util::future::join_all;
 use infinicache_host::{boxed, clock, hash::HashSet};
-use infinicache_remote::{BatchedWrite, Found, LeaderClient};
+use infinicache_remote::{Found, LeaderClient};
 use tokio::sync::Semaphore;
 
 use crate::{
@@ -16,7 +16,7 @@ use crate::{
     handle::Client,
     metadata::Version,
     options::PutOptions,
-    put_attempt::{Failure, commit, send, store_bytes},
+    put_attempt::store_bytes,
 };
 
 /// The maximum number of keys per window.
@@ -223,20 +223,11 @@ async fn put_window(
     window: Vec<Entry>,
     options: PutOptions,
 ) -> Vec<Result<Version, Error>> {
-    let attempts = try_put_window(proxy, &window, options).await;
-    let mut retries = Vec::with_capacity(window.len());
-    for ((key, value), attempt) in window.iter().zip(attempts) {
-        retries.push(async move {
-            match attempt {
-                Ok(version) => Ok(version),
-                Err(failure) if failure.should_retry(proxy).await => {
-                    Box::pin(store_bytes(proxy, key, value.clone(), options)).await
-                }
-                Err(failure) => Err(failure.into_error()),
-            }
-        });
+    let mut puts = Vec::with_capacity(window.len());
+    for (key, value) in &window {
+        puts.push(store_bytes(proxy, key, value.clone(), options));
     }
-    let mut results = join_all(retries).await;
+    let mut results = infinicache_remote::batch(puts).await;
     // Open writes cannot be evicted, so a value that did not fit beside the others may fit alone.
     for ((key, value), result) in window.iter().zip(&mut results) {
         if window.len() > 1 && matches!(result, Err(error) if error.kind() == ErrorKind::NoRoom) {
@@ -244,36 +235,4 @@ async fn put_window(
         }
     }
     results
-}
-
-/// Opens all writes, then sends all values, then commits all writes.
-#[boxed]
-async fn try_put_window(
-    proxy: &LeaderClient,
-    window: &[Entry],
-    options: PutOptions,
-) -> Vec<Result<Version, Failure>> {
-    let (write_options, checkpoint) = (options.write_options(), proxy.checkpoint());
-    let size = |(key, value): &Entry| (key.clone(), value.len() as u64);
-    let sizes: Vec<_> = window.iter().map(size).collect();
-    let writes: Vec<BatchedWrite> = proxy.open_many(&sizes, write_options.is_blind()).await;
-
-    let mut sending = Vec::with_capacity(window.len());
-    for ((key, value), pool) in window.iter().zip(&writes) {
-        let options = options.size(value.len() as u64);
-        sending.push(async move { send(pool, key, &mut value.clone(), options, checkpoint).await });
-    }
-    let uploads = join_all(sending).await;
-
-    let mut sent = Vec::with_capacity(window.len());
-    for (pool, upload) in writes.iter().zip(&uploads) {
-        sent.extend(upload.as_ref().ok().map(|it| pool.commit_entry(it)));
-    }
-    let checkpoint = proxy.checkpoint();
-    proxy.commit_many(sent, &write_options).await;
-    let mut commits = Vec::with_capacity(window.len());
-    for ((key, _), upload) in window.iter().zip(uploads) {
-        commits.push(async move { commit(proxy, key, upload?, options, checkpoint).await });
-    }
-    join_all(commits).await
 }

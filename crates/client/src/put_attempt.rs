@@ -1,9 +1,7 @@
 //! The steps of a put, and what to do when one of them fails.
 
 use bytes::Bytes;
-use infinicache_engine::{
-    CommitOutcome, DynSource, Error as EngineError, Pool, Upload, upload_dyn,
-};
+use infinicache_engine::{CommitOutcome, DynSource, Error as EngineError, Upload, upload_dyn};
 use infinicache_host::boxed;
 use infinicache_remote::{Checkpoint, LeaderClient, Resolution};
 
@@ -28,7 +26,7 @@ pub(crate) enum Failure {
 
 impl Failure {
     /// Returns whether the value should be sent again. This may wait for the next leader.
-    pub(crate) async fn should_retry(&self, proxy: &LeaderClient) -> bool {
+    async fn should_retry(&self, proxy: &LeaderClient) -> bool {
         match self {
             Self::Aborted(_) => true,
             Self::Interrupted(_, checkpoint) => Box::pin(proxy.has_failed_over(*checkpoint)).await,
@@ -52,10 +50,12 @@ pub(crate) async fn store_bytes(
     let options = options.size(value.len() as u64);
     let mut attempts = 1;
     loop {
-        let failure = match store(proxy, key, &mut value.clone(), options).await {
+        let pool = proxy.for_value_in_memory(value.len() as u64);
+        let failure = match store(&pool, key, &mut value.clone(), options).await {
             Ok(version) => return Ok(version),
             Err(failure) => failure,
         };
+        drop(pool);
         if attempts == MAX_ATTEMPTS || !failure.should_retry(proxy).await {
             return Err(failure.into_error());
         }
@@ -76,13 +76,13 @@ pub(crate) async fn store(
 }
 
 /// Sends a value to the nodes. `checkpoint` precedes the opening of the write.
-pub(crate) async fn send<P: Pool>(
-    pool: &P,
+async fn send(
+    pool: &LeaderClient,
     key: &[u8],
     source: &mut dyn DynSource,
     options: PutOptions,
     checkpoint: Checkpoint,
-) -> Result<Upload<P>, Failure> {
+) -> Result<Upload<LeaderClient>, Failure> {
     let is_blind = options.write_options().is_blind();
     let sent = upload_dyn(pool, key, options.size, is_blind, source).await;
     sent.map_err(|error| match error {
@@ -96,10 +96,10 @@ pub(crate) async fn send<P: Pool>(
 }
 
 /// Commits an upload. `checkpoint` precedes the first commit request.
-pub(crate) async fn commit<P: Pool>(
+async fn commit(
     proxy: &LeaderClient,
     key: &[u8],
-    upload: Upload<P>,
+    upload: Upload<LeaderClient>,
     options: PutOptions,
     checkpoint: Checkpoint,
 ) -> Result<Version, Failure> {

@@ -1,6 +1,7 @@
 //! Starts the leader's pool, cache and Redis server in order, and shuts them down.
 
 mod gateway;
+mod local_leader;
 mod ports;
 mod settings;
 mod term;
@@ -30,7 +31,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::info;
 
 pub(crate) use self::gateway::ProxyGateway;
-use self::ports::NodePort;
+use self::{local_leader::LeaderSlot, ports::NodePort};
 pub use self::{
     ports::Ports,
     term::{PoolSummary, Term, TermStatus},
@@ -156,6 +157,7 @@ async fn serve(
         slow_log,
         local,
         leader_pages: ports.leader_pages.clone(),
+        leader_slot: ports.leader_slot.clone(),
         has_peers: term.is_some(),
         shedder: term
             .as_ref()
@@ -394,6 +396,7 @@ struct Clients<'a> {
     slow_log: Arc<SlowLog>,
     local: LocalListener,
     leader_pages: LeaderPages,
+    leader_slot: Arc<LeaderSlot>,
     has_peers: bool,
     shedder: Shedder,
 }
@@ -426,6 +429,7 @@ impl Clients<'_> {
         };
         let server = Server::new(cache.clone(), settings);
         self.leader_pages.set(server.keyspace().pages());
+        let _filled = self.leader_slot.fill(server.clone());
         let over = OnceLock::new();
         let ending = async {
             tokio::select! {

@@ -10,7 +10,7 @@
 //! IC.RESERVE write bytes                          -> integer       extends the reservation, and
 //!                                                                  returns its new size in bytes
 //! IC.REPLACE write index [DIRECT]                 -> Placed        when a chunk's member failed
-//! IC.COMMIT write size [REPLACES version] [ATTRIBUTES bytes] [option ...]
+//! IC.COMMIT write size [TICKET secret key] [NEXT] [REPLACES version] [ATTRIBUTES bytes] [option ...]
 //!                                                 -> CommitReply   the options of SET, except GET
 //! IC.COMPOSE key sources [option ...]             -> ComposeReply  see the module `compose`
 //! IC.ABORT write                                  -> OK
@@ -44,6 +44,12 @@
 //!
 //! With `REPLACES`, a commit succeeds only if the key has that version. Its `ATTRIBUTES` are stored
 //! with the value, and `IC.LOCATE` returns them.
+//!
+//! `TICKET` and `NEXT` use and request a [ticket](crate::ticket).
+//!
+//! Consecutive `IC.LOCATE`, `IC.OPEN` or `IC.COMMIT` of a pipeline run concurrently.
+//!
+//! With `PEEK` and `LEASE`, the leader grants a lease only on a small value that it can serve immediately.
 //!
 //! Times are sent as remaining durations, so the client's clock does not matter: the `PX` of a
 //! commit counts from when the proxy decides the commit.

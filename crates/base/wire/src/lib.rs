@@ -70,6 +70,7 @@ pub mod ports;
 pub mod protocol;
 pub mod s3_direct;
 pub mod secret;
+pub mod ticket;
 pub mod token;
 pub mod transfers;
 pub mod view;

@@ -66,6 +66,10 @@ impl Request {
         Self { body, ..self }
     }
 
+    pub(super) fn has_parameters(&self) -> bool {
+        !self.query.is_empty()
+    }
+
     pub(super) fn body_length(&self) -> u64 {
         self.body.iter().map(|it| it.len() as u64).sum()
     }

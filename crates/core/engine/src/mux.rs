@@ -12,8 +12,9 @@ mod overlap;
 mod slots;
 
 use std::{
-    pin::Pin,
-    sync::Arc,
+    future::poll_fn,
+    pin::{Pin, pin},
+    sync::{Arc, OnceLock},
     task::{Context, Poll, ready},
     time::{Duration, Instant},
 };
@@ -186,6 +187,35 @@ impl MuxLink {
     /// Like [`NodeLink::call`], but with a custom timeout, for requests that are unusually slow.
     pub async fn call_within(&self, request: Request, deadline: Duration) -> Reply {
         self.call_with_credit(request, deadline, || ()).await
+    }
+
+    /// Like [`NodeLink::call`], but calls `written` once the socket has taken the request. It then usually
+    /// arrives before anything that this process causes afterwards.
+    pub async fn call_noting_write(
+        &self,
+        request: Request,
+        written: impl FnOnce() + Send,
+    ) -> Reply {
+        let slots = || self.mux.shared().slots();
+        let position = OnceLock::new();
+        let queued = || {
+            position.get_or_init(|| slots().end_of_queue());
+        };
+        let mut call = pin!(self.call_with_credit(request, CALL_DEADLINE, queued));
+        let mut written = Some(written);
+        poll_fn(|context| {
+            let reply = call.as_mut().poll(context);
+            let is_due = |_: &mut _| {
+                position
+                    .get()
+                    .is_some_and(|position| slots().is_written(*position, context.waker()))
+            };
+            if let Some(written) = written.take_if(is_due) {
+                written();
+            }
+            reply
+        })
+        .await
     }
 
     /// Queues a request. `made` is its start time on the lease clock.

@@ -138,9 +138,8 @@ pub trait Pool: Clone + Send + Sync + 'static {
     /// Records a fault that a read encountered.
     fn note(&self, incident: Incident);
 
-    /// Returns whether commit requests use the same links as the units. If so, they cannot overtake
-    /// units that were [sent](NodeLink::call_noting), and a commit need not wait for their
-    /// acknowledgements.
+    /// Returns whether a commit may start once the units were [sent](NodeLink::call_noting), before their
+    /// acknowledgements. Its requests then either follow them on the same links, or wait for late ones.
     fn commits_in_order(&self) -> bool {
         false
     }

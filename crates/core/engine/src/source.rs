@@ -132,6 +132,12 @@ impl Pieces {
     }
 }
 
+impl Source for Pieces {
+    async fn read(&mut self, length: usize) -> io::Result<Bytes> {
+        Ok(self.take(length))
+    }
+}
+
 /// A source that yields bytes already read ahead, followed by the rest of the original source.
 #[derive(Debug)]
 pub(crate) struct Chained<S> {

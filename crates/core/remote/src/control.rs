@@ -306,6 +306,11 @@ impl Control {
         }
     }
 
+    /// Returns whether a request would find an open connection.
+    pub(crate) fn is_connected(&self) -> bool {
+        self.take_idle().map(|idle| self.idle.push(idle)).is_some()
+    }
+
     fn take_idle(&self) -> Option<Pooled> {
         self.idle.take(|pooled| self.is_current(pooled))
     }

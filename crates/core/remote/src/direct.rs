@@ -10,6 +10,7 @@
 //! the members. A request that fails on the relay therefore waits for the direct connection.
 
 pub(crate) mod node_links;
+pub(crate) mod tickets;
 
 use std::{
     fmt,
@@ -64,7 +65,8 @@ type PeerKey = (String, Option<String>);
 pub(crate) struct Direct {
     peers: Mutex<HashMap<PeerKey, Arc<Peer>>>,
     routes: Mutex<IdMap<(WriteId, Permission), KnownRoutes>>,
-    last_ticket: AtomicU64,
+    tickets: Mutex<tickets::Tickets>,
+    last_early_id: AtomicU64,
     /// How long requests wait for a new connection before they use the relay.
     head_start: Duration,
     /// True if routes without a fingerprint are ignored.
@@ -107,7 +109,7 @@ impl KnownRoute {
 /// any read of that write may take the reply.
 struct EarlyRead {
     /// The ID of the [`EarlyReads`] that it belongs to.
-    ticket: u64,
+    id: u64,
     request: Request,
     reply: BoxFuture<'static, Option<Reply>>,
 }
@@ -123,14 +125,14 @@ impl fmt::Debug for EarlyRead {
 pub(crate) struct EarlyReads {
     direct: Arc<Direct>,
     write: WriteId,
-    ticket: u64,
+    id: u64,
 }
 
 impl Drop for EarlyReads {
     fn drop(&mut self) {
         let mut routes = self.direct.routes.lock();
         if let Some(known) = routes.get_mut(&(self.write, Permission::Get)) {
-            known.early.retain(|it| it.ticket != self.ticket);
+            known.early.retain(|it| it.id != self.id);
             // Remembered values far outnumber those that are being read.
             known.early.shrink_to_fit();
         }
@@ -178,7 +180,8 @@ impl Direct {
         Arc::new(Self {
             peers: Mutex::default(),
             routes: Mutex::default(),
-            last_ticket: AtomicU64::new(0),
+            tickets: Mutex::default(),
+            last_early_id: AtomicU64::new(0),
             head_start,
             must_encrypt,
             last_ignored: Mutex::default(),
@@ -292,7 +295,7 @@ impl Direct {
         stripe: u32,
         links: Vec<AuthorizedLink>,
     ) -> EarlyReads {
-        let ticket = self.last_ticket.fetch_add(1, Relaxed);
+        let id = self.last_early_id.fetch_add(1, Relaxed);
         let send = |AuthorizedLink { chunk, peer, link }| {
             let index = chunk as u8;
             let request = Request::Get {
@@ -306,11 +309,7 @@ impl Direct {
             if let Some(output) = (&mut reply).now_or_never() {
                 reply = ready(output).boxed();
             }
-            EarlyRead {
-                ticket,
-                request,
-                reply,
-            }
+            EarlyRead { id, request, reply }
         };
         let early: Vec<_> = links.into_iter().map(send).collect();
         if let Some(known) = self.routes.lock().get_mut(&(write, Permission::Get)) {
@@ -319,7 +318,7 @@ impl Direct {
         EarlyReads {
             direct: self.clone(),
             write,
-            ticket,
+            id,
         }
     }
 
@@ -384,6 +383,19 @@ impl Direct {
         }
     }
 
+    /// Sends `request` if its node has a link, and calls `written` once the socket has taken it.
+    async fn call_if_linked(
+        &self,
+        member: MemberId,
+        request: &Request,
+        written: Box<dyn FnOnce() + Send + '_>,
+    ) -> Option<Reply> {
+        let Path::Linked(peer, link) = self.path(member, request)? else {
+            return None;
+        };
+        peer.on_reply(link.call_noting_write(request.clone(), written).await)
+    }
+
     fn peer(&self, key: PeerKey) -> Arc<Peer> {
         let mut peers = self.peers.lock();
         if let Some(peer) = peers.get(&key) {
@@ -405,6 +417,8 @@ pub struct Routed {
     /// `None` if direct links are disabled.
     pub(crate) direct: Option<Arc<Direct>>,
     pub(crate) relayed: Relayed,
+    /// True if a commit follows as soon as the units are written.
+    pub(crate) notes_writes: bool,
 }
 
 impl Routed {
@@ -441,6 +455,18 @@ impl Routed {
 }
 
 impl NodeLink for Routed {
+    async fn call_noting(&self, request: Request, sent: impl FnOnce() + Send) -> Reply {
+        if let Some(direct) = self.direct.as_ref().filter(|_| self.notes_writes) {
+            let calling = direct.call_if_linked(self.relayed.member, &request, Box::new(sent));
+            if let Some(reply) = Box::pin(calling).await {
+                return reply;
+            }
+        } else {
+            drop(sent);
+        }
+        self.call(request).await
+    }
+
     async fn call(&self, request: Request) -> Reply {
         let member = self.relayed.member;
         let Some(direct) = &self.direct else {

@@ -12,6 +12,7 @@ use infinicache_host::{boxed, clock, task};
 use infinicache_wire::{
     control::{ControlCommand, Located},
     key_lease::{Renewal, Renewed},
+    listing::ListPage,
 };
 use parking_lot::Mutex;
 use tracing::debug;
@@ -36,6 +37,12 @@ const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(60);
 /// How long an unused location keeps its read lease, which delays the value's eviction.
 const READ_LEASE_IDLE: Duration = Duration::from_millis(250);
 
+/// How often all leases are visited to remove the expired ones. That takes 1 ms for a full table.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The size up to which a listed object is leased in advance. The lookup of a larger one is negligible.
+const MAX_LISTED_BYTES: u64 = 2 << 20;
+
 /// How far ahead the extents of a larger object are located, if clients read it in consecutive ranges.
 /// Otherwise 128 hosts with ranges of 8 MiB would send the leader 100,000 lookups each second.
 const AHEAD_BYTES: u64 = 256 << 20;
@@ -55,8 +62,12 @@ impl LeaderClient {
         key: &Bytes,
         range: &Range<u64>,
     ) -> Result<Option<LocatedValue>, Error> {
+        if let Some(found) = self.look_up_locally(key, range).await {
+            return found;
+        }
         let now = clock::boottime();
         let name = self.leased_key(key);
+        self.lease_listed(key);
         let leased = self.read_leased(Some(&name), now, |found| {
             let end = range.end.min(found.located().size);
             let range = range.start.min(end)..end;
@@ -69,7 +80,7 @@ impl LeaderClient {
         let holder = self
             .holder()
             .map(Mutex::lock)
-            .filter(|it| it.table.wants_grants())
+            .filter(|it| it.table.wants_grant(&name))
             .map(|it| it.id);
         let found = Box::pin(self.look_up_one(key, range, holder)).await?;
         // Beside a long read from the nodes, a lookup costs too little to delay an eviction for.
@@ -84,6 +95,68 @@ impl LeaderClient {
             self.locate_ahead(key, found, range);
         }
         Ok(found)
+    }
+
+    /// Remembers the small objects of a listing, which its client may be about to read.
+    pub(crate) fn record_listing(&self, page: &ListPage) {
+        let Some(holder) = self
+            .holder()
+            .filter(|_| !self.is_hidden() && self.local_leader().is_none())
+        else {
+            return;
+        };
+        let small = page
+            .entries
+            .iter()
+            .filter(|entry| entry.size <= MAX_LISTED_BYTES);
+        // Copied, or a key would keep its whole page alive.
+        let keys = Vec::from_iter(small.map(|entry| Bytes::copy_from_slice(&entry.key)));
+        holder.lock().listed.record(&keys);
+    }
+
+    /// Leases the keys that follow `key` in a listing in the background, if a client is reading them all.
+    fn lease_listed(&self, key: &Bytes) -> Option<()> {
+        let mut holder = self.holder()?.lock();
+        let mut keys = holder.listed.count_read(key);
+        if keys.is_empty() {
+            return None;
+        }
+        // Reads that are sure to come justify a session, however slow they are.
+        let now = clock::boottime();
+        if holder.expect_reads(now) {
+            task::spawn(self.clone().hold_leases());
+        }
+        keys.retain(|key| holder.table.wants_grant(&self.leased_key(key)));
+        let locate = |key: &Bytes| ControlCommand::Locate {
+            key: key.clone(),
+            direct: self.direct().is_some(),
+            peek: true,
+            wanted: None,
+            holder: Some(holder.id),
+        };
+        let commands = Vec::from_iter(keys.iter().map(locate));
+        let client = self.clone();
+        (!keys.is_empty()).then_some(())?;
+        task::spawn(async move {
+            let replies = client
+                .control()
+                .query_each::<Located>(&commands)
+                .await
+                .ok()?;
+            for (key, reply) in keys.iter().zip(replies) {
+                if let Ok(Some(located)) = reply
+                    && located.grant.is_some()
+                {
+                    client.keep(
+                        &client.leased_key(key),
+                        LocatedValue::new(client.clone(), located, None).ok()?,
+                        now,
+                    );
+                }
+            }
+            Some(())
+        });
+        Some(())
     }
 
     /// Adds the next extents to the lease on `key` in the background, if `range` continues earlier reads.
@@ -178,11 +251,12 @@ impl LeaderClient {
         let located = found.located();
         let grant = located.grant.as_ref()?;
         let bytes = approximate_size(located);
-        let before = self
-            .holder()?
-            .lock()
-            .table
-            .insert(key, grant, sent, found.clone(), bytes);
+        let mut holder = self.holder()?.lock();
+        let before = holder.table.insert(key, grant, sent, found.clone(), bytes);
+        if found.has_read_lease() {
+            holder.table.watch(key);
+        }
+        drop(holder);
         let before = before.filter(|it| it.located().record == located.record)?;
         found.extents()?.adopt(before.extents()?);
         Some(())
@@ -234,11 +308,10 @@ impl LeaderClient {
             if now >= holder.busy_at + IDLE_TIMEOUT {
                 return Ok(());
             }
-            if now >= swept + READ_LEASE_IDLE {
+            holder.table.remove_idle(now, READ_LEASE_IDLE);
+            if now >= swept + SWEEP_INTERVAL {
                 swept = now;
-                holder.table.sweep(now, |it, idle| {
-                    it.has_read_lease() && idle >= READ_LEASE_IDLE
-                });
+                holder.table.remove_expired(now);
             }
         }
     }

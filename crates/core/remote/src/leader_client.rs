@@ -30,7 +30,7 @@ use infinicache_host::{boxed, clock, hash::HashMap, random, task, watch};
 use infinicache_socket::{local::LocalPort, tls::TlsClient};
 use infinicache_wire::{
     Attributes, HiddenDatabase, Secret, Version, WriteId,
-    control::{AnonymousAccess, Capabilities, ControlCommand, PoolStatus},
+    control::{AnonymousAccess, Capabilities, ControlCommand, Opened, PoolStatus},
 };
 use parking_lot::Mutex;
 use tokio::{runtime::Handle, sync::Semaphore};
@@ -42,10 +42,11 @@ use crate::{
     connection::Owner,
     connector::{Connector, DIAL_DEADLINE, MAX_BACKOFF},
     control::Control,
-    direct::{Direct, Registration, node_links::NodeLinks},
+    direct::{Direct, Registration, node_links::NodeLinks, tickets::TicketClaim},
     encryption::PeerEncryption,
     endpoint::Endpoint,
     lease_table::{LeaseScope, LeasedKey},
+    local_leader::LocalLeader,
     pool_status::StatusCache,
     recent::RecentReads,
     relay::Relay,
@@ -81,6 +82,8 @@ pub struct ProxyOptions {
     pub hot_cache: Option<HotCache>,
     /// A port that is open while this process is the leader, and then replaces all addresses.
     pub local: Option<LocalPort>,
+    /// The way to that leader for small values.
+    pub local_leader: Option<Arc<dyn LocalLeader>>,
     /// The leader's address, if this process tracks it. It replaces the configured address.
     pub leader: Option<watch::Receiver<Option<SocketAddr>>>,
     /// The reads per second from which the client takes key leases, if it takes any.
@@ -100,6 +103,7 @@ impl Default for ProxyOptions {
             encryption: PeerEncryption::default(),
             hot_cache: None,
             local: None,
+            local_leader: None,
             leader: None,
             lease_threshold: None,
         }
@@ -118,6 +122,10 @@ struct Scope {
     part_of: Option<Arc<[u8]>>,
     /// True if an opened write keeps its routes, so that they can be passed on.
     keeps_routes: bool,
+    /// The part of tickets in this client's only write.
+    tickets: Option<Arc<TicketClaim>>,
+    /// That write, if the leader has already opened it.
+    opened: Option<Arc<Opened>>,
 }
 
 #[derive(Debug)]
@@ -127,6 +135,7 @@ struct Inner {
     selected: DatabaseState,
     hidden: [DatabaseState; HiddenDatabase::ALL.len()],
     holder: Option<Mutex<Holder>>,
+    local_leader: Option<Arc<dyn LocalLeader>>,
     relay: Arc<Relay>,
     direct: Option<Arc<Direct>>,
     view: StatusCache,
@@ -157,8 +166,10 @@ struct DatabaseState {
 /// A write that this client has opened.
 #[derive(Debug)]
 struct OpenWrite {
-    /// The connection that owns the write.
-    owner: Owner,
+    /// The connection that owns the write. That of a ticket has none before its commit.
+    owner: Option<Owner>,
+    /// The secret of its ticket and its key, until the commit presents them.
+    unredeemed: Option<(u64, Bytes)>,
     _routes: Option<Registration>,
     attributes: Option<Attributes>,
 }
@@ -237,6 +248,7 @@ impl LeaderClient {
             selected: database(None),
             hidden: HiddenDatabase::ALL.map(|it| database(Some(it))),
             holder: options.lease_threshold.and_then(holder).map(Mutex::new),
+            local_leader: options.local_leader.clone(),
             relay: Arc::new(Relay::new(endpoint, options.links)),
             direct: options
                 .is_direct
@@ -300,6 +312,15 @@ impl LeaderClient {
         ))
     }
 
+    /// Returns the leader of this client's keys, if it can be called within this process.
+    pub(crate) fn local_leader(&self) -> Option<&dyn LocalLeader> {
+        let local = self.0.local_leader.as_deref()?;
+        (!self.is_hidden()
+            && self.1.part_of.is_none()
+            && self.control().endpoint().configured().is_local())
+        .then_some(local)
+    }
+
     /// Returns the key leases, if this client takes any.
     pub(crate) fn holder(&self) -> Option<&Mutex<Holder>> {
         self.0.holder.as_ref()
@@ -348,7 +369,7 @@ impl LeaderClient {
         *self.0.latest.lock()
     }
 
-    fn observe(&self, version: Version) {
+    pub(crate) fn observe(&self, version: Version) {
         let mut latest = self.0.latest.lock();
         *latest = version.max(*latest);
     }

@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use infinicache_host::{
     failpoint::fail_point,
-    hash::{HashMap, IdMap},
+    hash::{HashMap, HashSet, IdMap},
 };
 use infinicache_wire::{
     HiddenDatabase, Version,
@@ -19,6 +19,9 @@ use infinicache_wire::{
 
 /// The approximate memory for all entries, in bytes.
 const MAX_BYTES: usize = 32 << 20;
+
+/// The free memory below which no further keys are requested. It fits the location of any small value.
+const MIN_FREE_BYTES: usize = 16 << 10;
 
 /// The percentage of each duration that is relied on, to allow for clock drift.
 const RELIED_PERCENT: u32 = 90;
@@ -42,6 +45,8 @@ pub(crate) struct LeaseTable<T> {
     entries: HashMap<LeasedKey, Entry<T>>,
     /// The entries by the key's ID.
     names: IdMap<u64, Vec<LeasedKey>>,
+    /// The entries that end once they are idle.
+    watched: HashSet<LeasedKey>,
     bytes: usize,
     /// The number of unreported reads, by the key's ID and range.
     reads: IdMap<(u64, Range<u64>), u32>,
@@ -69,6 +74,7 @@ impl<T> Default for LeaseTable<T> {
             session: None,
             entries: HashMap::default(),
             names: IdMap::default(),
+            watched: HashSet::default(),
             bytes: 0,
             reads: IdMap::default(),
         }
@@ -76,9 +82,10 @@ impl<T> Default for LeaseTable<T> {
 }
 
 impl<T> LeaseTable<T> {
-    /// Returns whether a grant would probably be accepted.
-    pub(crate) fn wants_grants(&self) -> bool {
+    /// Returns whether a grant for `key` would probably be accepted.
+    pub(crate) fn wants_grant(&self, key: &LeasedKey) -> bool {
         self.session.is_some()
+            && (self.bytes + MIN_FREE_BYTES <= MAX_BYTES || self.entries.contains_key(key))
     }
 
     /// Calls `read` on the value of a valid lease. It returns the range to report, and the result.
@@ -140,6 +147,7 @@ impl<T> LeaseTable<T> {
     pub(crate) fn remove(&mut self, key: &LeasedKey) -> Option<T> {
         let entry = self.entries.remove(key)?;
         self.bytes -= entry.bytes;
+        self.watched.remove(key);
         if let Some(names) = self.names.get_mut(&entry.id) {
             names.retain(|it| it != key);
             if names.is_empty() {
@@ -149,12 +157,31 @@ impl<T> LeaseTable<T> {
         Some(entry.value)
     }
 
-    /// Removes the leases that have expired, or that `is_unwanted` picks given their idle time.
-    pub(crate) fn sweep(&mut self, now: Instant, is_unwanted: impl Fn(&T, Duration) -> bool) {
-        let is_over =
-            |it: &Entry<T>| now >= it.valid_until || is_unwanted(&it.value, now - it.used);
-        let over = self.entries.iter().filter(|it| is_over(it.1));
-        for key in Vec::from_iter(over.map(|it| it.0.clone())) {
+    /// Makes the lease on `key` end once it is [idle](Self::remove_idle).
+    pub(crate) fn watch(&mut self, key: &LeasedKey) {
+        if let Some((key, _)) = self.entries.get_key_value(key) {
+            self.watched.insert(key.clone());
+        }
+    }
+
+    /// Removes the watched leases that have not been used for `idle`. Visits no others.
+    pub(crate) fn remove_idle(&mut self, now: Instant, idle: Duration) {
+        let over = self
+            .watched
+            .iter()
+            .filter(|key| now >= self.entries[*key].used + idle);
+        for key in Vec::from_iter(over.cloned()) {
+            self.remove(&key);
+        }
+    }
+
+    /// Removes the leases that have expired.
+    pub(crate) fn remove_expired(&mut self, now: Instant) {
+        let over = self
+            .entries
+            .iter()
+            .filter(|(_, entry)| now >= entry.valid_until);
+        for key in Vec::from_iter(over.map(|(key, _)| key.clone())) {
             self.remove(&key);
         }
     }
@@ -196,6 +223,7 @@ impl<T> LeaseTable<T> {
     fn clear(&mut self) {
         self.entries.clear();
         self.names.clear();
+        self.watched.clear();
         self.bytes = 0;
     }
 }
@@ -257,7 +285,7 @@ mod tests {
         table.renewed(&reply, at(1700));
         assert!(has(&mut table, 0, at(1799)) && !has(&mut table, 0, at(1800)));
         assert_eq!(table.renewal(0).reads, [LeasedReads(9, 0..5, 2)]);
-        table.sweep(at(1800), |(), _| false);
+        table.remove_expired(at(1800));
         assert_eq!((table.bytes, table.names.len()), (0, 0));
     }
 

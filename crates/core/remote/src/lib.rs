@@ -7,10 +7,11 @@
 //!
 //! - `leader_client`: [`LeaderClient`], a remote [`Pool`](infinicache_engine::Pool);
 //! - `lookup` and `recent`: lookups that use what earlier reads found;
-//! - `key_leases` and `lease_table`: reads that need no lookup;
+//! - `key_leases`, `lease_table` and `listed`: reads that need no lookup;
 //! - `listing`: pages of keys in byte order;
 //! - `invalidation` and `backlog`: changes of an origin's objects;
-//! - `write_batch` and `interrupted_write`: writes that share round trips, or meet a failover;
+//! - `put` and `interrupted_write`: writes of values in memory, and writes that meet a failover;
+//! - `batch`: operations that share round trips; `local_leader`: those that need none;
 //! - `pool_status`: the cached pool status, and placement proposals;
 //! - `proxies` and `hash_ring`: sharding keys over several proxies;
 //! - `command`, `key_command`, `control`, `releases`, `connection`, `error_reply`, `released`: requests and
@@ -30,6 +31,7 @@
 
 mod address;
 mod backlog;
+mod batch;
 mod command;
 mod connection;
 mod connector;
@@ -50,7 +52,9 @@ mod known_extents;
 mod known_proxies;
 mod leader_client;
 mod lease_table;
+mod listed;
 mod listing;
+mod local_leader;
 mod located_reader;
 mod lookup;
 mod page_finder;
@@ -60,6 +64,7 @@ mod peer;
 mod pins;
 mod pool_status;
 mod proxies;
+mod put;
 mod recent;
 mod relay;
 mod released;
@@ -69,19 +74,20 @@ mod streamed_reply;
 mod supplied_object;
 mod transfers;
 mod value_reader;
-mod write_batch;
 
 pub use address::{Address, Login, ParseAddressError};
+pub use batch::batch;
 pub use connection::Halves;
 pub use connector::MAX_BACKOFF;
 pub use control::Control;
-pub use direct::{Routed, node_links::NodeLinks};
+pub use direct::{Routed, node_links::NodeLinks, tickets::TicketClaim};
 pub use encryption::PeerEncryption;
 pub use error_reply::{format_error_reply, redirection};
 pub use front::{ForwardedConnection, SentValues};
 pub use hash_ring::HashRing;
 pub use interrupted_write::{Checkpoint, Resolution};
 pub use key_command::Overwrite;
+pub use local_leader::{LocalLeader, LocalLookup, LocalValue};
 pub use lookup::Found;
 pub use paged_value::FindLeader;
 pub use proxies::ProxySet;
@@ -90,6 +96,5 @@ pub use stat::{ChunkStat, Stat};
 pub use supplied_object::{SuppliedObject, Supplier};
 pub use transfers::WorkerConnection;
 pub use value_reader::{ReadFailure, ReadOptions, ValueReader, try_allocate};
-pub use write_batch::BatchedWrite;
 
 pub use crate::leader_client::{LeaderClient, ProxyOptions, located_value::LocatedValue};

@@ -20,7 +20,9 @@ impl LeaderClient {
     /// [`Error::Refused`] if the user may not read all keys, or the leader is too old. If the
     /// keys are an origin's, also if that denies access, and [`Error::Unreachable`] if it is down.
     pub async fn list_keys(&self, request: &ListRequest) -> Result<ListPage, Error> {
-        self.list(request, false).await
+        self.list(request, false)
+            .await
+            .inspect(|page| self.record_listing(page))
     }
 
     /// Like [`Self::list_keys`], but lists the keys in the cache even if they have an origin.

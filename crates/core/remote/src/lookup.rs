@@ -89,8 +89,10 @@ impl LeaderClient {
             requests.push(self.request(key, range, &plan));
             plans.push(plan);
         }
-        let replies = self.control().pipeline(Repeat::Harmless, &requests).await;
-
+        let replies = self
+            .control()
+            .pipeline_in_batch(Repeat::Harmless, requests)
+            .await;
         let (mut results, mut stale) = (Vec::with_capacity(keys.len()), Vec::new());
         for ((key, plan), reply) in keys.iter().zip(plans).zip(replies) {
             let before = plan.before.clone();
@@ -107,7 +109,10 @@ impl LeaderClient {
             }
             let plain = |(at, _): &(usize, _)| self.request(&keys[*at], range, &Plan::default());
             let requests: Vec<_> = stale.iter().map(plain).collect();
-            let replies = self.control().pipeline(Repeat::Harmless, &requests).await;
+            let replies = self
+                .control()
+                .pipeline_in_batch(Repeat::Harmless, requests)
+                .await;
             for ((at, before), reply) in mem::take(&mut stale).into_iter().zip(replies) {
                 let plan = Plan {
                     before: before.clone(),

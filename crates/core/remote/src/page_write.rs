@@ -12,7 +12,7 @@ use infinicache_wire::{
 use tokio::{task::JoinHandle, time};
 use tracing::debug;
 
-use crate::{connection::Owner, leader_client::LeaderClient, write_batch::BatchedWrite};
+use crate::{connection::Owner, leader_client::LeaderClient};
 
 /// Returns the command for a request about the object `key`.
 pub(crate) fn fetch_command(key: &Bytes, request: FetchRequest) -> ControlCommand {
@@ -62,15 +62,8 @@ impl RemoteLease {
         let PageReply::Opened(opened) = self.leader.control().query(&open).await? else {
             return Err(Error::Protocol("unexpected reply to IC.FETCH".into()));
         };
-        let opened = self.leader.on_opened(
-            self.leader.cached_status().as_deref(),
-            opened,
-            self.owner.clone(),
-        );
-        let (pool, source) = (
-            BatchedWrite::new(&self.leader, Ok(opened)),
-            ChunkSource::from(blocks),
-        );
+        let pool = self.leader.for_opened(opened, self.owner.clone());
+        let source = ChunkSource::from(blocks);
         let upload = upload(&pool, &self.key, Some(source.buffered()), source).await?;
         upload.commit(&WriteOptions::default()).await.map(drop)
     }

@@ -143,6 +143,15 @@ impl Peer {
             .is_some_and(|at| clock::now() < at + BUSY_FOR)
     }
 
+    /// Returns whether the node has an open link.
+    pub(crate) fn is_linked(&self) -> bool {
+        let state = self.state.lock();
+        state
+            .linked
+            .as_ref()
+            .is_some_and(|linked| !linked.link.mux().is_closed())
+    }
+
     /// Returns whether the last attempt to connect has reached the node.
     pub(crate) fn is_reachable(&self) -> bool {
         self.is_busy() || self.state.lock().linked.is_some()
@@ -165,7 +174,12 @@ impl Peer {
     /// Sends a request and returns the reply, or `None` if the link closed or the node did not have
     /// the token. A timeout closes the link.
     pub(crate) async fn call(&self, link: &MuxLink, request: Request) -> Option<Reply> {
-        match link.call(request).await {
+        self.on_reply(link.call(request).await)
+    }
+
+    /// Returns the result of a [call](Self::call) that has got `reply`.
+    pub(crate) fn on_reply(&self, reply: Reply) -> Option<Reply> {
+        match reply {
             Reply::Unreachable => {
                 // A node that has too many tokens forgets all of them.
                 if let Some(linked) = &mut self.state.lock().linked {

@@ -272,6 +272,13 @@ impl ValueReader {
     }
 
     fn open(&self, range: Range<u64>) -> Result<LocatedReader, Error> {
+        if let Some(value) = self.found.local_value() {
+            return Ok(LocatedReader::Local(
+                value.clone(),
+                range,
+                self.leader.budget().clone(),
+            ));
+        }
         let Some(record) = &self.found.located().record else {
             let reader = Reader::new(self.leader.clone(), self.found.clone(), range);
             return Ok(LocatedReader::Whole(reader));
@@ -298,6 +305,7 @@ impl ValueReader {
     fn is_one_unit(&self, end: u64) -> bool {
         let geometry = self.found.geometry();
         self.found.located().record.is_none()
+            && self.found.local_value().is_none()
             && end > 0
             && (self.rest.start..end) == (0..geometry.size())
             && geometry.unit_len(0, 0) as u64 == end

@@ -12,6 +12,7 @@ mod key_leases;
 mod listing;
 mod prefix_listing;
 mod remote_pages;
+pub(crate) mod small_objects;
 pub(crate) mod smart_client;
 mod transfers;
 

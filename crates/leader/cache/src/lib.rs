@@ -41,6 +41,7 @@ pub use crate::{
     keyspace::{
         ClearScope, Keyspace, ScriptTurn, SetOutcome, Upload, ValueInfo,
         connection_resources::ConnectionResources,
+        small_objects::{SmallLookup, SmallValue},
         smart_client::{Location, WriteTarget},
     },
     policies::Policies,

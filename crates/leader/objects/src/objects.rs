@@ -9,6 +9,7 @@
 //! Writing:
 //!
 //! - [`pool`], [`writing`]: the steps of a write; [`open`], [`attributes`]: open and abort it;
+//! - [`tickets`]: lets a client send a small value before its write is opened;
 //! - [`placement`], [`placement_group`], [`copies`]: choose its code and members;
 //! - [`reservation`], [`eviction`], [`room`]: reserve space on them, by evicting or by waiting for growth;
 //! - [`commit`]: completes the chunks, then updates the metadata; [`small`]: does it all in one round trip;
@@ -76,6 +77,7 @@ mod small;
 mod status;
 pub(crate) mod stored_extents;
 
+mod tickets;
 pub(crate) mod value_reader;
 
 pub(crate) mod writing;
@@ -262,6 +264,7 @@ impl Objects {
         let reservations = Reservations::new(metadata.clone(), deletes.clone(), growth.clone());
         let writes = Writes {
             open: Arc::new(OpenWrites::new(settings.epoch.clone())),
+            tickets: Arc::default(),
             placement: Arc::new(placement),
             reservations: Arc::new(reservations),
             growth,

@@ -103,10 +103,12 @@ impl KeyPolicies {
             .of(key, |it| Some((it.code, it.unit_min)))
             .unwrap_or_default();
         let widest = code.and_then(|it| it.within(pool)).unwrap_or(pool);
-        widest.for_size(
-            size,
-            unit_min.or(self.defaults.unit_min).unwrap_or(UNIT_MIN),
-        )
+        widest.for_size(size, unit_min.unwrap_or(self.unit_min()))
+    }
+
+    /// Returns the bytes of a value for each data chunk, where no policy sets that.
+    pub(crate) fn unit_min(&self) -> NonZero<u64> {
+        self.defaults.unit_min.unwrap_or(UNIT_MIN)
     }
 
     /// Returns the age at which a value of a stored key is backed up.

@@ -32,8 +32,9 @@ mod server;
 mod source;
 mod store;
 mod transport;
+mod uncommitted;
 
-pub use infinicache_remote::ReadFailure;
+pub use infinicache_remote::{ReadFailure, TicketClaim};
 
 pub use crate::{
     announcement::Announcement,
@@ -46,5 +47,6 @@ pub use crate::{
     object::Object,
     range::{ByteRange, content_range},
     server::{Handler, MAX_HEADER_BYTES, Request, Response, ServerOptions, serve},
-    store::{Store, Uncommitted, UploadFailure},
+    store::{Store, UploadFailure},
+    uncommitted::Uncommitted,
 };

@@ -76,6 +76,35 @@ impl BodySource {
     }
 }
 
+/// Reads all of `body`, which must have `length` bytes.
+pub(crate) async fn read_exactly(
+    body: ByteStream,
+    length: usize,
+    budget: &Budget,
+) -> io::Result<Bytes> {
+    let mut source = BodySource::new(body, Some(0), budget.clone()).await?;
+    let value = source.read(length).await?;
+    if value.len() < length {
+        return Err(io::Error::new(
+            io::ErrorKind::UnexpectedEof,
+            "the body is shorter than its declared size",
+        ));
+    }
+    // This also lets the body verify its hashes.
+    if source.read(1).await?.is_empty() {
+        Ok(value)
+    } else {
+        Err(too_long())
+    }
+}
+
+pub(crate) fn too_long() -> io::Error {
+    io::Error::new(
+        io::ErrorKind::InvalidData,
+        "the body is longer than its declared size",
+    )
+}
+
 impl Source for BodySource {
     async fn read(&mut self, length: usize) -> io::Result<Bytes> {
         self.was_read = true;

@@ -1,7 +1,6 @@
 //! Finds, writes and deletes values through the cache's leader, whichever proxy that is.
 
 use std::{
-    io,
     ops::Range,
     sync::{
         Arc,
@@ -11,19 +10,20 @@ use std::{
 };
 
 use bytes::Bytes;
-use infinicache_engine::{CommitOutcome, Error, Pool, Source, Upload, WriteOptions, upload};
+use infinicache_engine::{Error, Pool, Source, upload};
 use infinicache_host::{backoff::Backoff, boxed, clock, fail_point, random};
 use infinicache_origin::KeyOrigins;
 use infinicache_pages::{LeaderPages, Origins, Pages};
-use infinicache_remote::{LeaderClient, Resolution};
-use infinicache_wire::{Attributes, Version, listing::ListRequest};
+use infinicache_remote::LeaderClient;
+use infinicache_wire::{listing::ListRequest, ticket};
 use tokio::time;
 
 use crate::{
     body::ByteStream,
     direct_upload::DirectUpload,
     object::{Object, Readers},
-    source::BodySource,
+    source::{BodySource, read_exactly, too_long},
+    uncommitted::{Place, Uncommitted},
 };
 
 /// The backoff between attempts to reach a cache.
@@ -220,14 +220,43 @@ impl Store {
             }
         };
         if !source.read(1).await?.is_empty() {
-            let text = "the body is longer than its declared size";
-            return Err(io::Error::new(io::ErrorKind::InvalidData, text).into());
+            return Err(too_long().into());
         }
-        let (leader, key) = (leader.clone(), key.clone());
         Ok(Uncommitted {
-            leader,
-            key,
-            upload,
+            leader: leader.clone(),
+            key: key.clone(),
+            place: Place::Nodes(Box::new(upload)),
+        })
+    }
+
+    /// Like [`try_upload`](Self::try_upload), but keeps a short body in memory, so that sending and committing it
+    /// take one round trip. If the pool has no room, only the commit tells.
+    ///
+    /// # Errors
+    ///
+    /// See [`try_upload`](Self::try_upload).
+    #[boxed]
+    pub async fn receive(
+        &self,
+        key: &Bytes,
+        size: Option<u64>,
+        body: ByteStream,
+    ) -> Result<Uncommitted, UploadFailure> {
+        let leader = self.connect().await?;
+        let length = size
+            .filter(|size| (1..=ticket::MAX_BYTES).contains(size))
+            .map(|size| size as usize);
+        // With spare memory, because the write needs more for its stripe.
+        let Some((length, memory)) =
+            length.and_then(|length| Some((length, leader.budget().reserve_spare(length)?)))
+        else {
+            return self.try_upload(key, size, body).await;
+        };
+        let value = read_exactly(body, length, leader.budget()).await?;
+        Ok(Uncommitted {
+            leader: leader.clone(),
+            key: key.clone(),
+            place: Place::Memory(memory.hold(value)),
         })
     }
 
@@ -241,12 +270,7 @@ impl Store {
         key: &Bytes,
         client: DirectUpload,
     ) -> Result<Uncommitted, Error> {
-        let leader = self.connect().await?;
-        Ok(Uncommitted {
-            upload: Box::pin(client.run(leader, key)).await?,
-            leader: leader.clone(),
-            key: key.clone(),
-        })
+        Box::pin(client.run(self.connect().await?, key)).await
     }
 
     /// Deletes `keys`, whether they exist or not. The request is sent at most once, because a second
@@ -319,42 +343,6 @@ impl<E: Into<Error>> From<E> for UploadFailure {
         Self {
             error: error.into(),
             body: None,
-        }
-    }
-}
-
-/// A value that is on the nodes but not visible yet. Dropping it frees it.
-pub struct Uncommitted {
-    leader: LeaderClient,
-    key: Bytes,
-    upload: Upload<LeaderClient>,
-}
-
-impl Uncommitted {
-    /// Makes this the value of its key. Returns `None` if a condition in `write_options` is not met.
-    ///
-    /// # Errors
-    ///
-    /// Unless the error is [`Error::NoWrite`], the value may or may not have been stored.
-    #[boxed]
-    pub async fn commit(
-        self,
-        attributes: Attributes,
-        write_options: &WriteOptions,
-    ) -> Result<Option<Version>, Error> {
-        let (leader, write) = (&self.leader, self.upload.write());
-        leader.set_attributes(write, attributes);
-        let checkpoint = leader.checkpoint();
-        let error = match self.upload.commit(write_options).await {
-            Ok(CommitOutcome::Stored { version, .. }) => return Ok(Some(version)),
-            Ok(CommitOutcome::ConditionFailed { .. }) => return Ok(None),
-            Err(error @ (Error::Connection { .. } | Error::TimedOut(_))) => error,
-            Err(error) => return Err(error),
-        };
-        match Box::pin(leader.resolve_commit(&self.key, write, write_options, checkpoint)).await {
-            Resolution::Stored(version) => Ok(Some(version)),
-            Resolution::NotStored => Err(Error::NoWrite),
-            Resolution::Unknown => Err(error),
         }
     }
 }

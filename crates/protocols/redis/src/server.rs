@@ -90,6 +90,17 @@ impl Server {
         &self.state.keyspace
     }
 
+    /// Returns a guard that delays the drain, for a caller in this process that uses the
+    /// [keyspace](Self::keyspace) instead of sending a command. Returns `None` if a command would be
+    /// refused, paused or monitored.
+    pub fn begin_direct_call(&self) -> Option<impl Send + use<>> {
+        let guard = self.draining.register_call()?;
+        let hub = &self.state.hub;
+        let is_hindered =
+            hub.pause.is_on() || hub.monitors.is_active() || self.state.observer.is_out_of_memory();
+        (!is_hindered && self.state.keyspace.check_open().is_ok()).then_some(guard)
+    }
+
     /// Serves `listeners`, and the peers in this process on `local`, until `shutdown` completes.
     /// Then drains.
     ///

@@ -186,7 +186,7 @@ impl Operation {
             Self::GetObjectTagging | Self::PutObjectTagging | Self::DeleteObjectTagging => &["tagging", "versionId"],
             Self::DeleteObject => &["versionId"],
             Self::CreateMultipartUpload => &["uploads"],
-            Self::PutObject => &[s3_direct::PARAMETER],
+            Self::PutObject => &[s3_direct::PARAMETER, s3_direct::TICKET_PARAMETER],
             Self::UploadPart => &["partNumber", "uploadId", s3_direct::PARAMETER],
             Self::UploadPartCopy => &["partNumber", "uploadId"],
             Self::CompleteMultipartUpload | Self::AbortMultipartUpload => &["uploadId"],

@@ -20,7 +20,7 @@ use infinicache_wire::Secret;
 
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
-use super::ports::Ports;
+use super::{local_leader::LeaderSlot, ports::Ports};
 use crate::{
     config::Config,
     connection_limit::max_http_connections,
@@ -41,6 +41,7 @@ pub(crate) struct ProxyGateway<'a> {
     pub(crate) own_address: SocketAddr,
     pub(crate) local: LocalPort,
     pub(crate) leader_pages: LeaderPages,
+    pub(crate) leader_slot: Arc<LeaderSlot>,
     /// The address of the leader, if the proxy has peers.
     pub(crate) leader: Option<watch::Receiver<Option<SocketAddr>>>,
     pub(crate) is_front_only: bool,
@@ -66,6 +67,7 @@ impl<'a> ProxyGateway<'a> {
             own_address: ports.redis[0].listener.local_addr()?,
             local: ports.local.clone(),
             leader_pages: ports.leader_pages.clone(),
+            leader_slot: ports.leader_slot.clone(),
             leader: None,
             is_front_only: false,
             secret: secret.clone(),
@@ -90,6 +92,7 @@ impl<'a> ProxyGateway<'a> {
             encryption: self.encryption.clone(),
             hot_cache: self.hot_cache.clone(),
             local: Some(self.local.clone()),
+            local_leader: Some(self.leader_slot.clone()),
             leader: self.leader.clone(),
             lease_threshold: NonZero::new(self.config.hot_cache.lease_threshold)
                 .filter(|_| self.hot_cache.is_some()),

@@ -12,6 +12,7 @@ use infinicache_socket::{
 };
 use tracing::warn;
 
+use super::local_leader::LeaderSlot;
 use crate::{certificate::Certificate, config::Config, gateway::GatewayPorts};
 
 /// The bound client and admin ports. They close when the last clone is dropped.
@@ -23,6 +24,8 @@ pub struct Ports {
     pub local: LocalPort,
     /// The pages of that leader, which the gateway reads without a copy through the port.
     pub leader_pages: LeaderPages,
+    /// That leader itself, which the gateway calls for small values.
+    pub leader_slot: Arc<LeaderSlot>,
     /// The listeners for HTTP clients, until the gateway takes them.
     pub gateway: GatewayPorts,
     /// The listener of the admin port.
@@ -144,6 +147,7 @@ impl Ports {
             redis,
             local: LocalPort::default(),
             leader_pages: LeaderPages::default(),
+            leader_slot: Arc::default(),
             gateway,
             admin: Arc::new(admin),
             certificate: tls.map(Certificate::new),

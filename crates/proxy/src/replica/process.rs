@@ -93,6 +93,7 @@ async fn serve(
     let own_address = ports.redis[0].listener.local_addr()?;
     let admin_port = ports.admin.clone();
     let leader_pages = ports.leader_pages.clone();
+    let leader_slot = ports.leader_slot.clone();
     let listeners = ports.redis.iter().filter(|it| !it.is_for_peers);
     let listeners = listeners.cloned().collect();
     let certificate = ports.certificate.clone();
@@ -110,6 +111,7 @@ async fn serve(
         own_address,
         local: replica.local.clone(),
         leader_pages,
+        leader_slot,
         leader: Some(replica.leader_address.subscribe()),
         is_front_only: replica.options.front_only,
         secret: replica.secret.clone(),

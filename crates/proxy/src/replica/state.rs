@@ -189,6 +189,7 @@ impl Replica {
             secret: Some(self.secret.clone()),
             hot_cache: Some(self.hot_cache.clone()),
             local: None,
+            local_leader: None,
             leader: None,
             lease_threshold: self.lease_threshold,
             encryption: self.encryption(),

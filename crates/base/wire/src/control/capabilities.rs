@@ -26,6 +26,8 @@ pub enum Capability {
     Decisions,
     /// `IC.CACHED` and `IC.EVICT`.
     Contents,
+    /// `IC.COMMIT` with `TICKET` and `NEXT`.
+    Tickets,
     /// One that only a later release knows.
     #[serde(other)]
     Unknown,
@@ -55,8 +57,16 @@ impl Capabilities {
                 UnorderedDeletes,
                 Decisions,
                 Contents,
+                Tickets,
             ]),
         }
+    }
+
+    /// Returns whether the leader has listed `capability`.
+    pub fn has(&self, capability: Capability) -> bool {
+        self.capabilities
+            .as_ref()
+            .is_some_and(|listed| listed.contains(&capability))
     }
 
     /// Returns whether the leader has listed its capabilities without this one.

@@ -15,6 +15,7 @@ use crate::{
     key_lease::{self, Renewal},
     listing::ListRequest,
     pages::{FetchRequest, FindPage, Offsets, Wanted},
+    ticket::TicketOptions,
     transfers::requests::{WorkerRequest, encode_ranges, parse_ranges},
     write_back::BacklogRequest,
     write_options::{WriteOptions, WriteOptionsError},
@@ -66,6 +67,8 @@ pub enum ControlCommand {
         write_options: WriteOptions,
         /// The attributes to store with the value.
         attributes: Option<Attributes>,
+        /// The use of [tickets](crate::ticket).
+        tickets: TicketOptions,
     },
     /// `IC.COMPOSE`: makes a value of bytes that the cache already has.
     Compose {
@@ -265,8 +268,13 @@ impl ControlCommand {
                 size,
                 write_options,
                 attributes,
+                tickets,
             } => {
                 words.extend([text(write), text(size)]);
+                if let Some((secret, key)) = &tickets.redeems {
+                    words.extend([word(TICKET), text(secret), key.clone()]);
+                }
+                words.extend(tickets.wants_next.then(|| word(NEXT)));
                 put_commit_options(&mut words, write_options, attributes.as_ref());
             }
             Self::Compose {
@@ -369,6 +377,8 @@ impl ControlCommand {
                 (replace, rest)
             }
             (Verb::Commit, [write, size, options @ ..]) => {
+                let mut options = options;
+                let tickets = ticket_options(&mut options)?;
                 let (write_options, attributes) = commit_options(options)?;
                 let (write, size) = (write_id(write)?, number(size)?);
                 let commit = Self::Commit {
@@ -376,6 +386,7 @@ impl ControlCommand {
                     size,
                     write_options,
                     attributes,
+                    tickets,
                 };
                 (commit, &[][..])
             }
@@ -493,6 +504,8 @@ const RANGE: &str = "RANGE";
 const DB: &str = "DB";
 const REPLACES: &str = "REPLACES";
 const ATTRIBUTES: &str = "ATTRIBUTES";
+const TICKET: &str = "TICKET";
+const NEXT: &str = "NEXT";
 const AFTER: &str = "AFTER";
 const DELIMITER: &str = "DELIMITER";
 const ALL: &str = "ALL";
@@ -600,6 +613,20 @@ fn composition(words: &mut &[Bytes]) -> Result<Composition, CommandError> {
     } else {
         Err(CommandError::SYNTAX)
     }
+}
+
+/// Consumes and parses the options `TICKET` and `NEXT`.
+fn ticket_options(options: &mut &[Bytes]) -> Result<TicketOptions, CommandError> {
+    let mut redeems = None;
+    if take(options, TICKET) {
+        let secret = next_number(options)?;
+        let key = options.split_off_first().ok_or(CommandError::SYNTAX)?;
+        redeems = Some((secret, key.clone()));
+    }
+    Ok(TicketOptions {
+        redeems,
+        wants_next: take(options, NEXT),
+    })
 }
 
 /// Consumes and parses the `RANGE` option, if it is next.

@@ -204,5 +204,6 @@ async fn write(shared: &Shared, mut writer: impl AsyncWrite + Unpin) -> io::Resu
             }
         }
         writer.flush().await?;
+        shared.slots().on_written();
     }
 }

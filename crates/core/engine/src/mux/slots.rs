@@ -32,6 +32,11 @@ pub(super) struct Slots {
     /// The number of requests without a reply.
     waiting: usize,
     queue: VecDeque<Frame>,
+    /// The number of frames that have left the queue, and of those that the socket has taken.
+    taken: u64,
+    written: u64,
+    /// The callers that wait for the next write.
+    awaiting_write: Vec<Waker>,
     /// The number of queued frames that have no slot.
     posted: usize,
     /// Piggybacked frames that the peer may not have read, each with the preceding request's ID.
@@ -170,11 +175,37 @@ impl Slots {
     /// Moves the next batch of frames to `outbox`.
     pub(super) fn fill(&mut self, outbox: &mut Outbox) {
         let count = self.queue.len().min(BATCH);
+        self.taken += count as u64;
         for frame in self.queue.drain(..count) {
             self.posted -= usize::from(frame.header.id == NO_REPLY_ID);
             outbox.push(frame);
         }
         (self.is_due, self.due_at) = (!self.queue.is_empty(), None);
+    }
+
+    /// Returns the position of the last queued frame.
+    pub(super) fn end_of_queue(&self) -> u64 {
+        self.taken + self.queue.len() as u64
+    }
+
+    /// Records that the socket has taken the last batch.
+    pub(super) fn on_written(&mut self) {
+        self.written = self.taken;
+        self.awaiting_write.drain(..).for_each(Waker::wake);
+    }
+
+    /// Returns whether the frame at `position` has been written. If not, the next write wakes `waker`.
+    pub(super) fn is_written(&mut self, position: u64, waker: &Waker) -> bool {
+        let is_written = self.written >= position;
+        if !is_written
+            && !self
+                .awaiting_write
+                .iter()
+                .any(|other| other.will_wake(waker))
+        {
+            self.awaiting_write.push(waker.clone());
+        }
+        is_written
     }
 
     /// Delivers a reply to its slot, or discards it if the call was canceled.

@@ -59,6 +59,7 @@ fn locate(direct: &Arc<Direct>, nodes: &[String], numbers: &[u32]) -> Registrati
 async fn answers(direct: &Arc<Direct>, proxy: &str, index: u8, member: u32) -> Bytes {
     let connector = Connector::new(proxy.to_owned(), None, None);
     let routed = Routed {
+        notes_writes: false,
         direct: Some(direct.clone()),
         relayed: Relayed {
             relay: Arc::new(Relay::new(

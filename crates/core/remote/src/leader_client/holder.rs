@@ -8,13 +8,14 @@ use std::{
 use infinicache_wire::Version;
 
 use super::located_value::LocatedValue;
-use crate::lease_table::LeaseTable;
+use crate::{lease_table::LeaseTable, listed::Listed};
 
 /// A holder of key leases.
 #[derive(Debug)]
 pub(crate) struct Holder {
     pub(crate) id: u64,
     pub(crate) table: LeaseTable<LocatedValue>,
+    pub(crate) listed: Listed,
     /// The last session that it has ended. That request may still be under way.
     pub(crate) ended: Option<Version>,
     /// The time from which a session may start, or `None` while one is being renewed.
@@ -35,6 +36,7 @@ impl Holder {
         Self {
             id,
             table: LeaseTable::default(),
+            listed: Listed::default(),
             ended: None,
             may_start_at: Some(now),
             busy_at: now,
@@ -52,9 +54,11 @@ impl Holder {
             self.reads = 0;
         }
         self.reads += 1;
-        if self.reads < self.threshold.get() {
-            return false;
-        }
+        self.reads >= self.threshold.get() && self.expect_reads(now)
+    }
+
+    /// Keeps the session alive, and returns whether the caller must start it.
+    pub(crate) fn expect_reads(&mut self, now: Instant) -> bool {
         self.busy_at = now;
         self.may_start_at.take_if(|it| *it <= now).is_some()
     }

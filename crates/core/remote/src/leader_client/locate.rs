@@ -20,7 +20,8 @@ use super::{
     located_value::{LocatedInner, LocatedValue},
 };
 use crate::{
-    connection::Owner, direct::EarlyReads, known_extents::KnownExtents, releases::Release,
+    connection::Owner, direct::EarlyReads, known_extents::KnownExtents, local_leader::LocalValue,
+    releases::Release,
 };
 
 impl LeaderClient {
@@ -97,15 +98,36 @@ impl LocatedValue {
         located: Located,
         owner: Option<Owner>,
     ) -> Result<Self, Error> {
-        Self::with_early_reads(proxy, located, owner, None)
+        Self::build(proxy, located, owner, None)
     }
 
     /// Like [`Self::new`], for a value of which some units have already been requested.
     pub(crate) fn with_early_reads(
         proxy: LeaderClient,
-        mut located: Located,
+        located: Located,
         owner: Option<Owner>,
         early: Option<EarlyReads>,
+    ) -> Result<Self, Error> {
+        Ok(Self {
+            _early: early.map(Arc::new),
+            ..Self::build(proxy, located, owner, None)?
+        })
+    }
+
+    /// Like [`Self::new`], for a value that the leader in this process has found.
+    pub(crate) fn local(
+        proxy: LeaderClient,
+        located: Located,
+        value: Arc<dyn LocalValue>,
+    ) -> Result<Self, Error> {
+        Self::build(proxy, located, None, Some(value))
+    }
+
+    fn build(
+        proxy: LeaderClient,
+        mut located: Located,
+        owner: Option<Owner>,
+        local: Option<Arc<dyn LocalValue>>,
     ) -> Result<Self, Error> {
         let lease = located.lease.take().map(|lease| ReadLease {
             proxy: proxy.clone(),
@@ -125,7 +147,7 @@ impl LocatedValue {
         }
         let geometry = Geometry::new(located.size, code);
         let routes = std::mem::take(&mut located.routes);
-        let routes = proxy.direct().map(|direct| {
+        let routes = proxy.direct().filter(|_| local.is_none()).map(|direct| {
             Arc::new(direct.register(located.write, Permission::Get, routes, &located.members))
         });
         let extents = located.extents.take().map(|it| KnownExtents::new(*it));
@@ -144,10 +166,11 @@ impl LocatedValue {
             is_lost: given_up,
             routes,
             extents,
+            local,
         });
         Ok(Self {
             inner,
-            _early: early.map(Arc::new),
+            _early: None,
             lease: lease.map(|it| Arc::new(it) as _),
         })
     }

@@ -17,6 +17,7 @@ use infinicache_wire::{MemberId, WriteId, control::Located};
 use crate::{
     direct::{EarlyReads, Registration},
     known_extents::KnownExtents,
+    local_leader::LocalValue,
 };
 
 /// A located value. Its read lease, if any, is released when the last clone is dropped.
@@ -38,6 +39,8 @@ pub(super) struct LocatedInner {
     pub(super) is_lost: Vec<AtomicBool>,
     pub(super) routes: Option<Arc<Registration>>,
     pub(super) extents: Option<KnownExtents>,
+    /// The way to the bytes, if the leader in this process has found them. There are no routes then.
+    pub(super) local: Option<Arc<dyn LocalValue>>,
 }
 
 impl LocatedValue {
@@ -47,6 +50,10 @@ impl LocatedValue {
             _early: None,
             ..self.clone()
         }
+    }
+
+    pub(crate) fn local_value(&self) -> Option<&Arc<dyn LocalValue>> {
+        self.inner.local.as_ref()
     }
 
     pub(crate) fn has_read_lease(&self) -> bool {

@@ -10,7 +10,8 @@ use infinicache_erasure::UNIT_MAX;
 use infinicache_host::{boxed, clock, task};
 use infinicache_wire::{
     Attributes, MemberId, Version, WriteId,
-    control::{Capability, CommitReply, ControlCommand, Opened, Placed, PoolStatus},
+    control::{Capabilities, Capability, CommitReply, ControlCommand, Opened, Placed, PoolStatus},
+    ticket::{Committed, Ticket, TicketOptions},
     token::Permission,
 };
 use tokio::sync::oneshot;
@@ -18,9 +19,10 @@ use tracing::debug;
 
 use super::{LeaderClient, OpenWrite, located_value::LocatedValue};
 use crate::{
+    batch,
     connection::Owner,
     control::Repeat,
-    direct::{Direct, Routed},
+    direct::{Direct, Routed, tickets::TicketClaim},
     error_reply::{document, leader_too_old},
     pool_status::propose,
     relay::Relayed,
@@ -57,61 +59,171 @@ impl LeaderClient {
         Ok(deleted > 0)
     }
 
-    /// Returns the command that commits `write` with its attributes.
-    pub(crate) fn commit_command(
+    /// Drops the routes of a write that sends no more units, and returns its connection guard.
+    pub(crate) fn finish_sending(&self, write: WriteId) -> Option<Owner> {
+        self.0.writes.lock().remove(&write)?.owner
+    }
+
+    /// Returns a client for one write of `size` bytes, which may use a [ticket](infinicache_wire::ticket).
+    /// After [`Error::NoWrite`], the caller must be able to send the value again.
+    #[must_use]
+    pub fn for_value_in_memory(&self, size: u64) -> Self {
+        // A batch shares its round trips already. Without a connection, the leader may be gone, and only
+        // opening the write can wait for the next one without leaving its outcome in doubt.
+        let may_claim = !batch::is_in_batch()
+            && !self.is_hidden()
+            && self.1.part_of.is_none()
+            && self.has_tickets()
+            && self.control().is_connected();
+        let claim = self
+            .direct()
+            .filter(|_| may_claim)
+            .and_then(|direct| direct.claim_ticket(size));
+        let mut client = self.clone();
+        client.1.tickets = claim.map(Arc::new);
+        client
+    }
+
+    /// Returns a client for one write, whose commit leaves the next ticket in `claim`.
+    #[must_use]
+    pub fn passing_ticket_to(&self, claim: Arc<TicketClaim>) -> Self {
+        let mut client = self.clone();
+        client.1.tickets = Some(claim);
+        client
+    }
+
+    /// Returns a client for the write that the leader has opened on the connection `owner`. The caller
+    /// must start its upload.
+    pub(crate) fn for_opened(&self, opened: Opened, owner: Owner) -> Self {
+        let opened = self
+            .on_opened(self.cached_status().as_deref(), opened, owner)
+            .claim();
+        let mut client = self.clone();
+        client.1.opened = Some(Arc::new(opened));
+        client
+    }
+
+    fn has_tickets(&self) -> bool {
+        self.cached_status();
+        self.0.capabilities.lock().has(Capability::Tickets)
+    }
+
+    fn ticket(&self) -> Option<&Ticket> {
+        self.1.tickets.as_ref()?.ticket()
+    }
+
+    /// Opens a write. This runs to completion even if the caller is canceled, so that it is not left open.
+    #[boxed]
+    async fn request_open(
+        &self,
+        key: &[u8],
+        size: Option<u64>,
+        blind: bool,
+    ) -> Result<Opened, Error> {
+        let (sender, receiver) = oneshot::channel();
+        let proxy = self.clone();
+        let view = self.cached_status();
+        let request = self
+            .open_command(view.as_deref(), Bytes::copy_from_slice(key), size, blind)
+            .encode();
+        self.0
+            .runtime
+            .spawn(task::scoped(batch::on_behalf(async move {
+                let mut replies = proxy
+                    .control()
+                    .pipeline_in_batch(Repeat::Harmless, vec![request])
+                    .await;
+                let opened = replies.swap_remove(0).and_then(|(reply, owner)| {
+                    Ok(proxy.on_opened(view.as_deref(), document(reply)?, owner))
+                });
+                // If the caller was canceled, dropping the guard aborts the write.
+                let _ = sender.send(opened);
+            })));
+        let stopped = |_| Error::Unreachable("the client's runtime is shutting down".into());
+        receiver.await.map_err(stopped)?.map(Unclaimed::claim)
+    }
+
+    /// Begins the write of `ticket`, of which the leader learns only with the commit.
+    fn open_ticket(&self, ticket: &Ticket, key: &[u8]) -> Opened {
+        let key = Bytes::copy_from_slice(key);
+        self.recent().remove(&key);
+        self.track(ticket.opened.clone(), None, Some((ticket.secret, key)))
+    }
+
+    /// Registers the routes of a write, and returns it without them.
+    fn track(
+        &self,
+        mut opened: Opened,
+        owner: Option<Owner>,
+        unredeemed: Option<(u64, Bytes)>,
+    ) -> Opened {
+        let routes = std::mem::take(&mut opened.routes);
+        if self.1.keeps_routes {
+            opened.routes.clone_from(&routes);
+        }
+        let register =
+            |direct: &Arc<Direct>| direct.register(opened.write, Permission::Put, routes, &[]);
+        let open = OpenWrite {
+            owner,
+            unredeemed,
+            _routes: self.direct().map(register),
+            attributes: None,
+        };
+        self.0.writes.lock().insert(opened.write, open);
+        opened
+    }
+
+    /// Sends `IC.COMMIT`, and passes on the ticket that it brings. Also returns the guard of its connection.
+    #[boxed]
+    pub(crate) async fn request_commit(
         &self,
         write: WriteId,
         size: u64,
-        write_options: WriteOptions,
-    ) -> ControlCommand {
-        ControlCommand::Commit {
-            write,
-            size,
-            write_options,
-            attributes: self.attributes_of(write),
+        options: &WriteOptions,
+        attributes: Option<Attributes>,
+        mut tickets: TicketOptions,
+    ) -> Result<(CommitReply, Owner), Error> {
+        let (reply, owner) = loop {
+            let commit = ControlCommand::Commit {
+                write,
+                size,
+                write_options: *options,
+                attributes: attributes.clone(),
+                tickets: tickets.clone(),
+            };
+            let mut replies = self
+                .control()
+                .pipeline_in_batch(Repeat::Never, vec![commit.encode()])
+                .await;
+            match replies.swap_remove(0) {
+                // An older leader has taken over.
+                Err(Error::Refused(Refusal::UnknownOption))
+                    if tickets != TicketOptions::default() =>
+                {
+                    *self.0.capabilities.lock() = Capabilities::default();
+                    if std::mem::take(&mut tickets).redeems.is_some() {
+                        return Err(Error::NoWrite);
+                    }
+                }
+                Err(Error::Refused(Refusal::UnknownOption)) if attributes.is_some() => {
+                    return Err(leader_too_old("store attributes"));
+                }
+                Err(Error::Connection { is_sent: false, .. }) if tickets.redeems.is_some() => {
+                    return Err(Error::NoWrite);
+                }
+                reply => break reply?,
+            }
+        };
+        let Committed { reply, ticket } = document(reply)?;
+        if let CommitReply::Stored { version } = reply {
+            self.observe(version);
         }
-    }
-
-    fn attributes_of(&self, write: WriteId) -> Option<Attributes> {
-        self.0.writes.lock().get(&write)?.attributes.clone()
-    }
-
-    /// Drops the routes of a write that sends no more units, and returns its connection guard.
-    pub(crate) fn finish_sending(&self, write: WriteId) -> Option<Owner> {
-        self.0.writes.lock().remove(&write).map(|it| it.owner)
-    }
-
-    /// Opens a write for each key and size, in one round trip. This runs to completion even if the
-    /// caller is canceled, so that no write is left open.
-    #[boxed]
-    pub(crate) async fn open_writes(
-        &self,
-        values: Vec<(Bytes, Option<u64>)>,
-        blind: bool,
-    ) -> Vec<Result<Unclaimed, Error>> {
-        let (sender, receiver) = oneshot::channel();
-        let (proxy, view, count) = (self.clone(), self.cached_status(), values.len());
-        let open = |(key, size)| {
-            self.open_command(view.as_deref(), key, size, blind)
-                .encode()
-        };
-        let requests: Vec<_> = values.into_iter().map(open).collect();
-        self.0.runtime.spawn(task::scoped(async move {
-            let replies = proxy.control().pipeline(Repeat::Harmless, &requests).await;
-            let opened = replies.into_iter().map(|reply| {
-                let (reply, owner) = reply?;
-                Ok(proxy.on_opened(view.as_deref(), document(reply)?, owner))
-            });
-            // If the caller was canceled, dropping the guards aborts the writes.
-            let _ = sender.send(opened.collect());
-        }));
-        let stopped = |_| {
-            Err(Error::Unreachable(
-                "the client's runtime is shutting down".into(),
-            ))
-        };
-        let opened = receiver.await;
-        opened.unwrap_or_else(|_| (0..count).map(stopped).collect())
+        if let Some(claim) = &self.1.tickets
+            && !matches!(reply, CommitReply::Incomplete { .. })
+        {
+            claim.settle(ticket.map(|ticket| *ticket));
+        }
+        Ok((reply, owner))
     }
 
     fn open_command(
@@ -134,24 +246,8 @@ impl LeaderClient {
         }
     }
 
-    pub(crate) fn on_opened(
-        &self,
-        view: Option<&PoolStatus>,
-        mut opened: Opened,
-        owner: Owner,
-    ) -> Unclaimed {
-        let (write, routes) = (opened.write, std::mem::take(&mut opened.routes));
-        if self.1.keeps_routes {
-            opened.routes.clone_from(&routes);
-        }
-        let register = |direct: &Arc<Direct>| direct.register(write, Permission::Put, routes, &[]);
-        let routes = self.direct().map(register);
-        let open = OpenWrite {
-            owner,
-            _routes: routes,
-            attributes: None,
-        };
-        self.0.writes.lock().insert(write, open);
+    fn on_opened(&self, view: Option<&PoolStatus>, opened: Opened, owner: Owner) -> Unclaimed {
+        let opened = self.track(opened, Some(owner), None);
         // Only unknown members imply a stale status. An overwrite may ignore the proposal.
         let is_known = |id: &MemberId| {
             view.iter()
@@ -166,27 +262,6 @@ impl LeaderClient {
             opened: Some(opened),
         }
     }
-
-    /// Ends `write` if `reply` is final, and returns the outcome.
-    pub(crate) fn on_commit_reply(
-        &self,
-        write: WriteId,
-        reply: Result<CommitReply, Error>,
-    ) -> Result<CommitOutcome<LocatedValue>, Error> {
-        let reply = match reply {
-            Err(Error::Refused(Refusal::UnknownOption)) if self.attributes_of(write).is_some() => {
-                return Err(leader_too_old("store attributes"));
-            }
-            reply => reply?,
-        };
-        if let CommitReply::Stored { version } = reply {
-            self.observe(version);
-        }
-        if !matches!(reply, CommitReply::Incomplete { .. }) {
-            self.finish_sending(write);
-        }
-        Ok(reply.into())
-    }
 }
 
 impl Pool for LeaderClient {
@@ -198,7 +273,12 @@ impl Pool for LeaderClient {
         Some(Routed {
             direct: self.0.direct.clone(),
             relayed: Relayed { relay, member },
+            notes_writes: self.commits_in_order(),
         })
+    }
+
+    fn commits_in_order(&self) -> bool {
+        self.ticket().is_some()
     }
 
     fn budget(&self) -> &Budget {
@@ -227,18 +307,20 @@ impl Pool for LeaderClient {
     }
 
     async fn open(&self, key: &[u8], size: Option<u64>, blind: bool) -> Result<Opened, Error> {
-        let value = (Bytes::copy_from_slice(key), size);
-        let opened = self.open_writes(vec![value], blind).await.pop();
-        match opened.expect("each write has a result") {
+        if let Some(opened) = &self.1.opened {
+            return Ok(Opened::clone(opened));
+        }
+        if let Some(ticket) = self.ticket() {
+            return Ok(self.open_ticket(ticket, key));
+        }
+        match self.request_open(key, size, blind).await {
             // An older leader stores parts as plain values.
             Err(Error::Refused(Refusal::UnknownOption)) if self.1.part_of.is_some() => {
                 let mut plain = self.clone();
                 plain.1.part_of = None;
-                let value = (Bytes::copy_from_slice(key), size);
-                let mut opened = plain.open_writes(vec![value], blind).await;
-                opened.swap_remove(0).map(Unclaimed::claim)
+                plain.request_open(key, size, blind).await
             }
-            opened => opened.map(Unclaimed::claim),
+            opened => opened,
         }
     }
 
@@ -250,6 +332,15 @@ impl Pool for LeaderClient {
 
     async fn replace(&self, write: WriteId, index: u8) -> Result<Placed, Error> {
         self.0.view.mark_stale();
+        if self
+            .0
+            .writes
+            .lock()
+            .get(&write)
+            .is_some_and(|open| open.unredeemed.is_some())
+        {
+            return Err(Error::NoWrite);
+        }
         let replace = ControlCommand::Replace {
             write,
             index,
@@ -268,8 +359,24 @@ impl Pool for LeaderClient {
         size: u64,
         write_options: &WriteOptions,
     ) -> Result<CommitOutcome<LocatedValue>, Error> {
-        let commit = self.commit_command(write, size, *write_options);
-        self.on_commit_reply(write, self.control().query(&commit).await)
+        let (attributes, redeems) = match self.0.writes.lock().get_mut(&write) {
+            Some(open) => (open.attributes.clone(), open.unredeemed.take()),
+            None => (None, None),
+        };
+        let wants_next = self.1.tickets.is_some() && self.has_tickets();
+        let tickets = TicketOptions {
+            redeems,
+            wants_next,
+        };
+        let (reply, owner) = self
+            .request_commit(write, size, write_options, attributes, tickets)
+            .await?;
+        if !matches!(reply, CommitReply::Incomplete { .. }) {
+            self.finish_sending(write);
+        } else if let Some(open) = self.0.writes.lock().get_mut(&write) {
+            open.owner.get_or_insert(owner);
+        }
+        Ok(reply.into())
     }
 
     fn abort(&self, write: WriteId) {
@@ -285,14 +392,14 @@ impl Pool for LeaderClient {
 }
 
 /// An open write that its caller has not received yet. Dropping it aborts the write.
-pub(crate) struct Unclaimed {
+struct Unclaimed {
     proxy: LeaderClient,
     opened: Option<Opened>,
 }
 
 impl Unclaimed {
     /// Makes the caller responsible for ending the write.
-    pub(crate) fn claim(mut self) -> Opened {
+    fn claim(mut self) -> Opened {
         self.opened.take().expect("claimed only once")
     }
 }

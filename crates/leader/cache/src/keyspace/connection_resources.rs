@@ -29,6 +29,12 @@ impl ConnectionResources {
         self.fetches.push(lease);
     }
 
+    /// Takes over what a concurrent command of the same connection has acquired.
+    pub fn absorb(&mut self, mut other: Self) {
+        self.owned.absorb(&mut other.owned);
+        self.fetches.append(&mut other.fetches);
+    }
+
     /// Releases one lease on the value of `write`, for a client that does not know the lease's ID.
     pub fn release_one_of(&self, write: WriteId) {
         self.owned.release_one_of(write);

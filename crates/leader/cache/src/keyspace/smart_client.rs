@@ -4,6 +4,7 @@ use std::{borrow::Cow, ops::Range};
 
 use bytes::Bytes;
 use infinicache_engine::{Error, Holders, Pool, WriteOptions};
+use infinicache_host::boxed;
 use infinicache_objects::{Database, Layout, ObjectRef, ReserveMode, Role};
 use infinicache_parking::parked_record;
 use infinicache_read_through::implied_attributes;
@@ -12,6 +13,7 @@ use infinicache_wire::{
     control::{CommitReply, Located, Opened, Placed, PoolStatus},
     front::ValueReference,
     pages::{Offsets, PagedReference, Wanted},
+    ticket::{Committed, TicketId, TicketOptions},
     token::Permission,
     write_back::{BacklogReply, BacklogRequest},
 };
@@ -174,6 +176,45 @@ impl Keyspace {
         Ok(self.objects.commit(write, size, options).await?.into())
     }
 
+    /// Like [`Self::commit_write`], but first opens the write of a ticket, and issues the next one.
+    #[boxed]
+    pub async fn commit_with_tickets(
+        &self,
+        owned: &mut ConnectionResources,
+        write: WriteId,
+        size: u64,
+        options: &WriteOptions,
+        attributes: Option<&Attributes>,
+        tickets: TicketOptions,
+    ) -> Result<Committed, Error> {
+        if let Some((secret, key)) = &tickets.redeems {
+            let key = Bytes::copy_from_slice(&self.keys.encode(key));
+            let id = TicketId {
+                write,
+                secret: *secret,
+            };
+            Box::pin(self.objects.redeem_ticket(id, key, size)).await?;
+            owned.owned.add_write(write);
+        }
+        let open = tickets
+            .wants_next
+            .then(|| self.objects.find_write(write))
+            .flatten();
+        let key = open.map(|open| open.object_key().bytes.to_vec());
+        let reply = self.commit_write(write, size, options, attributes).await;
+        // A gateway cannot abort it, because it does not know whether its client's ticket was genuine.
+        if reply.is_err() && tickets.redeems.is_some() {
+            self.objects.abort(write);
+        }
+        let reply = reply?;
+        let key = key.filter(|_| !matches!(reply, CommitReply::Incomplete { .. }));
+        let ticket = key.and_then(|key| self.objects.issue_ticket(&key, size));
+        Ok(Committed {
+            reply,
+            ticket: ticket.map(Box::new),
+        })
+    }
+
     /// Deletes `key` if it has `version`, and returns whether it did.
     pub async fn delete_version(&self, key: &Bytes, version: Version) -> Result<bool, Error> {
         let held = self.hold(std::slice::from_ref(key)).await;
@@ -202,8 +243,9 @@ impl Keyspace {
             .await
     }
 
-    /// Aborts an open write.
+    /// Aborts an open write, or that of a ticket.
     pub fn abort_write(&self, write: WriteId) {
+        self.objects.cancel_ticket(write);
         self.objects.abort(write);
     }
 
@@ -244,23 +286,9 @@ impl Keyspace {
             }
             found = Box::pin(self.objects.merge_extents(&Bytes::copy_from_slice(key))).await?;
         }
-        let (mut is_hit, mut page) = (true, None);
-        if let Some(found) = &found
-            && let Some(record) = found.0.origin_record()
-        {
-            let range = offsets.range(found.size());
-            is_hit = range.is_empty() || self.features.read_through.count_read(record, &range);
-            page = self.features.read_through.only_page(record);
-        } else if offsets != Offsets::NONE && !Database::of(key).is_hidden() {
-            match found.as_ref().map(|it| offsets.range(it.size())) {
-                Some(range) => self.features.read_through.count_for_collection(
-                    key,
-                    range.end - range.start,
-                    true,
-                ),
-                None => self.features.read_through.count_absent(key),
-            }
-        }
+        let is_hit = self.count_lookup(key, found.as_ref(), offsets);
+        let record = found.as_ref().and_then(|found| found.0.origin_record());
+        let page = record.and_then(|record| self.features.read_through.only_page(record));
         if wanted.is_none()
             && page.is_none()
             && let Some(elsewhere) = found.take()
@@ -285,6 +313,28 @@ impl Keyspace {
             location.located.extents = self.first_extents(&found, range, direct);
         }
         Ok(Some(location))
+    }
+
+    /// Counts a read of `offsets` for the origin or the collection of a stored key. Returns false if it needs
+    /// bytes from an origin.
+    pub(super) fn count_lookup(
+        &self,
+        key: &[u8],
+        found: Option<&ObjectRef>,
+        offsets: Offsets,
+    ) -> bool {
+        let read_through = &self.features.read_through;
+        let range = offsets.range(found.map_or(0, ObjectRef::size));
+        if let Some(record) = found.and_then(|found| found.0.origin_record()) {
+            return range.is_empty() || read_through.count_read(record, &range);
+        }
+        if offsets != Offsets::NONE && !Database::of(key).is_hidden() {
+            match found {
+                Some(_) => read_through.count_for_collection(key, range.end - range.start, true),
+                None => read_through.count_absent(key),
+            }
+        }
+        true
     }
 
     /// Returns the stored form of a key in `database`, or in the selected one.

@@ -76,6 +76,8 @@ pub struct OpenWrite {
     pub(crate) promotes: bool,
     /// True if it uses only free space, reserved in a single step.
     pub(crate) is_optional: bool,
+    /// True if its commit may arrive before its units do.
+    pub(crate) may_overtake_units: bool,
     /// Length of the value, if it is known.
     pub(crate) size: Option<u64>,
     /// True if the commit will not depend on the previous value, which may thus be evicted.
@@ -179,6 +181,7 @@ impl OpenWrite {
             migrates: false,
             promotes: false,
             is_optional: false,
+            may_overtake_units: false,
             size,
             blind,
             reserve_mode: ReserveMode::Arrived,
@@ -193,6 +196,15 @@ impl OpenWrite {
         Self {
             reserve_mode: room_for,
             ..self
+        }
+    }
+
+    /// Records its place among the large values in flight, and since when it has waited for that.
+    pub(crate) fn set_admission(&self, admitted: Option<(Admission, Option<Instant>)>) {
+        if let Some((admission, waiting_since)) = admitted {
+            let mut state = self.state();
+            state.admission = Some(admission);
+            state.waiting_since = waiting_since;
         }
     }
 

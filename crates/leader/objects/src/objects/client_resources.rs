@@ -43,6 +43,13 @@ impl ClientResources {
         self.prune_if_needed();
     }
 
+    /// Takes over the writes and leases of `other`.
+    pub fn absorb(&mut self, other: &mut Self) {
+        self.writes.extend(other.writes.drain());
+        self.leases.extend(other.leases.drain());
+        self.prune_if_needed();
+    }
+
     /// Keeps the chunks of `found` alive for a remote read. Returns the lease, or `None` if there are too many.
     pub fn lease_read(&mut self, found: &ObjectRef) -> Option<u64> {
         let lease = self

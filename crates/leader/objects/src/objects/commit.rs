@@ -13,6 +13,7 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -45,6 +46,10 @@ use crate::{
     },
     role::ObjectKey,
 };
+
+/// The delays in milliseconds after which a member is asked again for a unit that is still on its way.
+/// Their 127 ms carry the largest value of a ticket over a link of 200 Mbit/s.
+const LATE_UNIT_PAUSES_MS: [u64; 8] = [0, 1, 2, 4, 8, 16, 32, 64];
 
 /// Returns the tracing span for committing a value of `size` bytes.
 pub(super) fn span(write: WriteId, size: u64) -> Span {
@@ -448,6 +453,9 @@ impl Commits {
         let mut pauses = full_node_pauses();
         let finish = loop {
             let mut finish = Finish::new(members);
+            if write.may_overtake_units {
+                Box::pin(self.wait_for_units(request, &mut finish)).await;
+            }
             self.quorum.call_fast(request, &mut finish).await;
             self.quorum.call(spare, request, &mut finish).await;
             // A write that is on all nodes has no substitute for a full one. The others just reply again.
@@ -478,6 +486,25 @@ impl Commits {
             Ok(incomplete)
         } else {
             Err(Error::TimedOut("members did not complete the write".into()))
+        }
+    }
+
+    /// Repeats `request` to the members that lack a unit, for a short while.
+    async fn wait_for_units(
+        &self,
+        request: impl Fn(u8) -> Request + Copy,
+        finish: &mut Finish<'_>,
+    ) {
+        for pause in LATE_UNIT_PAUSES_MS {
+            let mut round = AwaitedUnits { finish, late: 0 };
+            self.quorum.call_fast(request, &mut round).await;
+            // A member that is silent must be removed, which each further round would delay.
+            if round.late == 0 || round.late < round.outstanding().len() {
+                return;
+            }
+            if pause > 0 {
+                time::sleep(Duration::from_millis(pause)).await;
+            }
         }
     }
 
@@ -530,5 +557,28 @@ impl Quorum for Finish<'_> {
 
     fn is_reached(&self, _: &Membership) -> bool {
         self.quorum.unanswered().next().is_none()
+    }
+}
+
+/// A round of [`Finish`] in which a member that lacks a unit stays outstanding.
+struct AwaitedUnits<'a, 'b> {
+    finish: &'a mut Finish<'b>,
+    /// The number of such members.
+    late: usize,
+}
+
+impl Quorum for AwaitedUnits<'_, '_> {
+    fn record_reply(&mut self, index: u8, member: MemberId, reply: Option<&Reply>) -> bool {
+        let is_late = reply == Some(&Reply::Incomplete);
+        self.late += usize::from(is_late);
+        !is_late && self.finish.record_reply(index, member, reply)
+    }
+
+    fn outstanding(&self) -> Vec<(u8, MemberId)> {
+        self.finish.outstanding()
+    }
+
+    fn is_reached(&self, membership: &Membership) -> bool {
+        self.finish.is_reached(membership)
     }
 }

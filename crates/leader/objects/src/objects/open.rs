@@ -5,7 +5,7 @@
 mod capacity;
 mod substitute;
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use infinicache_engine::{Error, Refusal};
@@ -19,10 +19,11 @@ use super::{
     delete::Deletes,
     placement::{Placement, in_turn::Position},
     reservation::Reservations,
+    tickets::Tickets,
 };
 use crate::{
     capacity::{
-        growth::Growth,
+        growth::{Admission, Growth},
         open_writes::{OpenWrite, OpenWriteState, OpenWrites, PartWrite, ReserveMode},
         sizing::LARGE_BYTES,
     },
@@ -46,6 +47,7 @@ pub struct Migration {
 #[derive(Clone)]
 pub(crate) struct Writes {
     pub(super) open: Arc<OpenWrites>,
+    pub(super) tickets: Arc<Tickets>,
     pub(crate) placement: Arc<Placement>,
     pub(crate) reservations: Arc<Reservations>,
     pub(crate) growth: Arc<Growth>,
@@ -122,22 +124,12 @@ impl Writes {
         if classes.len() > 1 && size.is_some_and(|size| self.is_overbooked(classes[0], size)) {
             classes.rotate_left(1);
         }
-        let narrowed = self
-            .placement
-            .code_if_narrowed(object_key, classes[0], size);
-        let is_large = size >= Some(LARGE_BYTES);
-        let needs_nodes = is_large && classes[0].is_memory() && self.growth.may_wait(None);
         let position = match &part {
-            _ if !is_large => None,
+            _ if size < Some(LARGE_BYTES) => None,
             Some(part) => Position::of_part(&part.key),
             None => Position::of_page(&key),
         };
-        let mut admitted = match narrowed
-            .or_else(|| needs_nodes.then(|| self.placement.full_code(object_key, size)))
-        {
-            Some(code) => Some(Box::pin(self.growth.admit(code, size)).await),
-            None => None,
-        };
+        let mut admitted = self.admit(object_key, classes[0], size).await;
         let mut refusal = None;
         // Pages arrive faster than demotion makes space, so they first look for free space anywhere.
         let has_choice = classes.len() > 1 && is_page;
@@ -163,10 +155,7 @@ impl Writes {
                 );
                 write.part.clone_from(&part);
                 write.is_optional = attempt < classes.len();
-                if let Some((admission, waiting_since)) = admitted.take() {
-                    let mut state = write.state();
-                    (state.admission, state.waiting_since) = (Some(admission), waiting_since);
-                }
+                write.set_admission(admitted.take());
                 self.open_write(write.with_reserve_mode(room_for)).await
             };
             match opening.await {
@@ -175,6 +164,20 @@ impl Writes {
             }
         }
         Err(refusal.expect("the memory class is always tried"))
+    }
+
+    /// Waits for the pool to grow, if it is too narrow for a value, or the value is large.
+    pub(super) async fn admit(
+        &self,
+        key: ObjectKey<'_>,
+        class: NodeClass,
+        size: Option<u64>,
+    ) -> Option<(Admission, Option<Instant>)> {
+        let needs_nodes =
+            size >= Some(LARGE_BYTES) && class.is_memory() && self.growth.may_wait(None);
+        let narrowed = self.placement.code_if_narrowed(key, class, size);
+        let code = narrowed.or_else(|| needs_nodes.then(|| self.placement.full_code(key, size)))?;
+        Some(Box::pin(self.growth.admit(code, size)).await)
     }
 
     /// Returns the code and members of the current value of `key`, if a new value can reuse them.

@@ -337,6 +337,20 @@ impl Placement {
         (!self.is_avoidable_risk(&members, code, survive)).then_some(members)
     }
 
+    /// Chooses members in memory for `code`, unless the best choice has a node that must be woken.
+    pub(super) fn place_on_awake(&self, code: Code, survive: Survive) -> Option<Vec<MemberId>> {
+        let usable = self.nodes.availability().usable_in(NodeClass::Memory);
+        let candidates: Vec<_> = usable.iter().map(|node| self.candidate(node)).collect();
+        let seed = self.draws.fetch_add(1, Relaxed) ^ self.policy.seed;
+        let drawn = place(&candidates, &[], code.width(), code.parity(), seed)?;
+        let members = drawn
+            .into_iter()
+            .map(|at| Some(usable[at].member.as_ref()?.id));
+        let members: Vec<_> = members.collect::<Option<_>>()?;
+        self.accept(NodeClass::Memory, &members, code, survive)?;
+        Some(members)
+    }
+
     /// Returns the total capacity for chunks on the members of `class`, in bytes.
     pub(super) fn planned_bytes(&self, class: NodeClass) -> u64 {
         let members = self.nodes.members().all();

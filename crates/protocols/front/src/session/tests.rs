@@ -97,6 +97,7 @@ fn reach(address: Address) -> LeaderClient {
         lease_threshold: None,
         hot_cache: None,
         local: None,
+        local_leader: None,
         leader: None,
         login: None,
         connections: 1,

@@ -13,12 +13,15 @@ use tracing::{Instrument, debug_span};
 use super::{admission, call, pipeline};
 use crate::{
     acl,
-    commands::{transaction, transaction::state::Transaction},
+    commands::transaction::{self, state::Transaction},
     error_reply::ErrorReply,
+    native,
     session::{RedisSession, reply::Flow},
     stats::record::CommandResult,
-    table,
-    table::spec::{PubSubVerb, Spec, Verb},
+    table::{
+        self,
+        spec::{PubSubVerb, Spec, Verb},
+    },
 };
 
 /// Looks up a command, admits or rejects it, and queues its reply.
@@ -101,6 +104,16 @@ async fn route<R: Input, W: Output>(
             let flow = running.instrument(span).await;
             session.publish_attributes();
             flow
+        }
+        Verb::Smart(_)
+            if let mut commands = native::pipeline::take_following(session, spec, &command)
+                && !commands.is_empty() =>
+        {
+            commands.insert(0, command.args);
+            native::pipeline::run(session, spec, commands)
+                .instrument(span)
+                .await;
+            Ok(Flow::Continue)
         }
         _ => {
             // Make earlier commands visible in the metrics, which this command may read.

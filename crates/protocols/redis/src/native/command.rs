@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use infinicache_cache::{ConnectionResources, Database, Keyspace};
+use infinicache_host::boxed;
 use infinicache_wire::{
     contents::ContentsRequest,
     control::{AnonymousAccess, CommandError, ControlCommand},
@@ -21,6 +22,7 @@ use crate::{
 };
 
 /// Parses and runs an `IC.*` command. `IC.LINK` hands the connection to the relay.
+#[boxed]
 pub(crate) async fn run(
     accounts: &Accounts,
     account: &Arc<Account>,
@@ -48,8 +50,12 @@ pub(crate) async fn run(
         ControlCommand::Commit {
             write_options,
             attributes,
+            tickets,
             ..
         } => {
+            if let Some((_, name)) = &tickets.redeems {
+                key(name)?;
+            }
             copy_sources::remove_unreadable(account, attributes);
             *write_options = with_absolute_expiry(*write_options, keyspace.now())?;
         }

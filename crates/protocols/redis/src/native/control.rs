@@ -79,9 +79,16 @@ pub(crate) async fn run(
             size,
             write_options,
             attributes,
+            tickets,
         } => {
-            let committing =
-                keyspace.commit_write(write, size, &write_options, attributes.as_ref());
+            let committing = keyspace.commit_with_tickets(
+                owned,
+                write,
+                size,
+                &write_options,
+                attributes.as_ref(),
+                tickets,
+            );
             document(&committing.await?)
         }
         ControlCommand::Compose {
@@ -101,6 +108,13 @@ pub(crate) async fn run(
             keyspace.abort_write(write);
             ok()
         }
+        ControlCommand::Locate {
+            key,
+            direct,
+            peek: true,
+            holder: Some(holder),
+            ..
+        } => location(keyspace.lease_ahead(&key, direct, holder).await?),
         ControlCommand::Locate {
             key, peek: true, ..
         } => location(keyspace.peek_location(&key).await?),

@@ -32,6 +32,13 @@ impl Draining {
         }
     }
 
+    /// Registers a direct call from this process as a peer, unless peers are being drained.
+    pub(super) fn register_call(&self) -> Option<TaskTrackerToken> {
+        // In this order, or the drain could end between the two.
+        let token = self.open_peers.token();
+        (!self.peers.is_cancelled()).then_some(token)
+    }
+
     /// Waits until all client connections have stopped running commands.
     pub(super) async fn end_clients(&self) {
         self.open.close();

@@ -10,6 +10,7 @@ use infinicache_wire::{Version, compose::MAX_VALUE_BYTES, write_back::UNFLUSHED}
 use crate::{
     buckets::WriteMode,
     call::Call,
+    direct,
     error::{Result, S3Error},
     metadata::{self, Metadata, TAGGING},
     multipart::single_part,
@@ -181,6 +182,10 @@ pub(crate) async fn send(
             let uploaded = store.upload_directly(key, client).await;
             uploaded.map_err(|error| UploadFailure { error, body })
         }
+        // Other buckets must learn that there is no room while the bytes can still go to the origin.
+        None if call.bucket.mode == WriteMode::CacheOnly && !store.leader().is_hidden() => {
+            store.receive(key, length, content.stream).await
+        }
         None => store.try_upload(key, length, content.stream).await,
     };
     match uploaded {
@@ -253,6 +258,7 @@ pub(crate) async fn explain(call: &Call, error: Error) -> S3Error {
     }
     match error {
         Error::OutOfMemory(_) => no_room(call),
+        Error::NoWrite if direct::has_ticket(call) => direct::needs_bytes(),
         Error::Miss | Error::Lost { .. } => S3Error::UNAVAILABLE,
         error => error.into(),
     }

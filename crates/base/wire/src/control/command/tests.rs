@@ -118,16 +118,24 @@ fn commands() -> impl Strategy<Value = ControlCommand> {
             writes(),
             any::<u64>(),
             write_options,
-            option::of(attributes())
+            option::of(attributes()),
+            option::of((any::<u64>(), keys())),
+            any::<bool>()
         )
-            .prop_map(|(write, size, write_options, attributes)| {
-                ControlCommand::Commit {
-                    write,
-                    size,
-                    write_options,
-                    attributes,
+            .prop_map(
+                |(write, size, write_options, attributes, redeems, wants_next)| {
+                    ControlCommand::Commit {
+                        write,
+                        size,
+                        write_options,
+                        attributes,
+                        tickets: TicketOptions {
+                            redeems,
+                            wants_next,
+                        },
+                    }
                 }
-            }),
+            ),
         (listing.prop_map(Box::new), any::<bool>())
             .prop_map(|(request, cached)| ControlCommand::Keys { request, cached }),
         (keys(), any::<[u64; 2]>()).prop_map(|(key, [epoch, counter])| {

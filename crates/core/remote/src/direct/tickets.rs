@@ -1,0 +1,125 @@
+//! Keeps a client's [tickets](infinicache_wire::ticket) between its writes.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
+};
+
+use infinicache_host::clock;
+use infinicache_wire::{
+    control::Opened,
+    ticket::{self, Ticket},
+};
+use parking_lot::Mutex;
+
+use super::Direct;
+
+/// The most tickets of one client: one for each of ten codes, or for that many concurrent writes. Their
+/// values have no space reserved for a moment, so this also limits those to 32 MiB.
+const MAX_TICKETS: usize = 16;
+
+/// How long a ticket is used. The rest of its lifetime is for the write.
+const MAX_AGE: Duration = ticket::LIFETIME.saturating_sub(Duration::from_secs(10));
+
+/// How long no ticket is used after one has failed. Each failure sends a value twice.
+const PAUSE: Duration = Duration::from_secs(10);
+
+/// The tickets of one client.
+#[derive(Debug, Default)]
+pub(super) struct Tickets {
+    /// Each with the time of its arrival.
+    held: Vec<(Ticket, Instant)>,
+    /// The number of writes that will bring a ticket.
+    claimed: usize,
+    paused_until: Option<Instant>,
+}
+
+/// The part that tickets have in one write: it may use one, and asks for the next.
+#[derive(Debug, Default)]
+pub struct TicketClaim {
+    /// The client that keeps the next ticket, unless that is passed on.
+    keeper: Option<Arc<Direct>>,
+    ticket: Option<Ticket>,
+    next: Mutex<Option<Ticket>>,
+    is_settled: AtomicBool,
+}
+
+impl Direct {
+    /// Returns the claim for a write of `size` bytes, unless it should neither use nor request a ticket.
+    pub(crate) fn claim_ticket(self: &Arc<Self>, size: u64) -> Option<TicketClaim> {
+        let now = clock::now();
+        let mut tickets = self.tickets.lock();
+        if !(1..=ticket::MAX_BYTES).contains(&size) || tickets.paused_until > Some(now) {
+            return None;
+        }
+        tickets
+            .held
+            .retain(|(_, received)| now < *received + MAX_AGE);
+        let fits = |(ticket, _): &(Ticket, _)| {
+            ticket.sizes.contains(&size) && self.is_linked_to(&ticket.opened)
+        };
+        let ticket = tickets
+            .held
+            .iter()
+            .position(fits)
+            .map(|at| tickets.held.remove(at).0);
+        if tickets.held.len() + tickets.claimed >= MAX_TICKETS {
+            return None;
+        }
+        tickets.claimed += 1;
+        Some(TicketClaim {
+            keeper: Some(self.clone()),
+            ticket,
+            next: Mutex::default(),
+            is_settled: false.into(),
+        })
+    }
+
+    /// Returns whether all members of a write have an open link. The relay takes no units for a ticket.
+    fn is_linked_to(&self, opened: &Opened) -> bool {
+        let peers = self.peers.lock();
+        opened.routes.len() == opened.members.len()
+            && opened.routes.iter().all(|route| {
+                let peer = peers.get(&(route.address.clone(), route.fingerprint.clone()));
+                peer.is_some_and(|peer| peer.is_linked())
+            })
+    }
+}
+
+impl TicketClaim {
+    /// Returns the ticket that the write uses, if any.
+    pub fn ticket(&self) -> Option<&Ticket> {
+        self.ticket.as_ref()
+    }
+
+    /// Records that the write was decided, and has brought `next`.
+    pub fn settle(&self, next: Option<Ticket>) {
+        *self.next.lock() = next;
+        self.is_settled.store(true, Relaxed);
+    }
+
+    /// Takes the next ticket, to pass it on.
+    pub fn take_next(&self) -> Option<Ticket> {
+        self.next.lock().take()
+    }
+}
+
+impl Drop for TicketClaim {
+    fn drop(&mut self) {
+        let Some(keeper) = &self.keeper else { return };
+        let now = clock::now();
+        let mut tickets = keeper.tickets.lock();
+        tickets.claimed -= 1;
+        tickets
+            .held
+            .extend(self.take_next().map(|next| (next, now)));
+        // Whatever has spoiled one ticket has probably spoiled the others.
+        if self.ticket.is_some() && !self.is_settled.load(Relaxed) {
+            tickets.held.clear();
+            tickets.paused_until = Some(now + PAUSE);
+        }
+    }
+}

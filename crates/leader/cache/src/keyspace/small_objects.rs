@@ -1,0 +1,151 @@
+//! Shortcuts for values of one stripe, whose lookups and commits cost more than their bytes.
+
+use std::{
+    ops::Range,
+    sync::{Arc, OnceLock, Weak},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use infinicache_engine::{Error, Holders, WriteOptions};
+use infinicache_host::boxed;
+use infinicache_objects::{Layout, Object, ObjectRef, Objects, ValueReader};
+use infinicache_wire::{
+    Attributes, WriteId,
+    control::{CommitReply, Located},
+    pages::Offsets,
+};
+
+use super::{Keyspace, SetOutcome, smart_client::Location};
+
+/// The bytes of a value of one stripe. This does not keep them on the nodes.
+#[derive(Debug)]
+pub struct SmallValue(Weak<Object>);
+
+/// The result of [`Keyspace::locate_small`].
+#[derive(Debug)]
+pub enum SmallLookup {
+    /// The description of the value, without routes, and its bytes.
+    Found(Box<Located>, SmallValue),
+    /// The key has no value.
+    Missing,
+    /// The caller must [locate](Keyspace::locate) the value. Nothing was counted.
+    Declined,
+}
+
+/// Returns whether a read of `object` is one exchange with its nodes.
+fn is_one_stripe(object: &ObjectRef) -> bool {
+    matches!(object.0.layout(), Layout::Whole) && object.geometry().stripes() <= 1
+}
+
+impl Keyspace {
+    /// Locates a value for a reader in this process, if it is one stripe on the nodes.
+    #[boxed]
+    pub async fn locate_small(&self, key: &[u8], offsets: Offsets) -> Result<SmallLookup, Error> {
+        let key = &*self.keys.encode(key);
+        if self.peek_small(key).is_none() {
+            return Ok(SmallLookup::Declined);
+        }
+        let Some(found) = self.resolve(key, self.objects.find(key), offsets).await? else {
+            self.count_lookup(key, None, offsets);
+            self.features.traffic.read(false);
+            return Ok(SmallLookup::Missing);
+        };
+        let page = found
+            .0
+            .origin_record()
+            .and_then(|record| self.features.read_through.only_page(record));
+        let stored = page.as_ref().unwrap_or(&found);
+        if !is_one_stripe(stored) {
+            return Ok(SmallLookup::Declined);
+        }
+        self.features
+            .traffic
+            .read(self.count_lookup(key, Some(&found), offsets));
+        let located = self.location(&found, page.as_ref(), None, false).located;
+        Ok(SmallLookup::Found(
+            Box::new(located),
+            SmallValue(Arc::downgrade(&stored.0)),
+        ))
+    }
+
+    /// Reads `range` of a value that [`Self::locate_small`] has found, without retrying.
+    #[boxed]
+    pub async fn read_small(
+        &self,
+        value: &SmallValue,
+        range: Range<u64>,
+    ) -> Result<Vec<Bytes>, Error> {
+        let object = value.0.upgrade().ok_or(Error::Lost { have: 0, need: 1 })?;
+        let mut reader = ValueReader::for_client(&self.objects, &object, range)?;
+        Ok(reader.next().await?.unwrap_or_default())
+    }
+
+    /// Stores `value` with its `attributes` in one round trip to the nodes. Sets `write` before the commit.
+    #[boxed]
+    pub async fn put_small(
+        &self,
+        key: &[u8],
+        value: Bytes,
+        attributes: &Attributes,
+        options: &WriteOptions,
+        write: &OnceLock<WriteId>,
+    ) -> Result<CommitReply, Error> {
+        let size = value.len() as u64;
+        let key = self.keys.encode(key);
+        self.objects.check_writable(&key)?;
+        let upload = self.objects.store(&key, size, value).await?;
+        self.objects
+            .set_attributes(upload.write(), size, Some(attributes))
+            .await?;
+        write.get_or_init(|| upload.write());
+        Ok(match Objects::commit_upload(upload, options).await? {
+            SetOutcome::Stored { version, .. } => CommitReply::Stored { version },
+            SetOutcome::ConditionFailed { .. } => CommitReply::ConditionFailed,
+        })
+    }
+
+    /// Locates a value that `holder` expects to read soon, and grants it a lease. Returns `None` unless the
+    /// value is one stripe on the nodes and needs no revalidation. Counts no access.
+    #[boxed]
+    pub async fn lease_ahead(
+        &self,
+        key: &[u8],
+        direct: bool,
+        holder: u64,
+    ) -> Result<Option<Location>, Error> {
+        let request = self.key_leases().request(holder);
+        let key = &*self.keys.encode(key);
+        let is_due =
+            |found: &ObjectRef| self.features.read_through.until_due(found) == Some(Duration::ZERO);
+        let Some(found) = self.peek_small(key).filter(|found| !is_due(found)) else {
+            return Ok(None);
+        };
+        let Some(found) = self.resolve(key, Some(found), Offsets::NONE).await? else {
+            return Ok(None);
+        };
+        let page = found
+            .0
+            .origin_record()
+            .and_then(|record| self.objects.peek(&record.page_key(0)));
+        let stored = page.as_ref().unwrap_or(&found);
+        if !is_one_stripe(stored) || stored.size() != found.size() {
+            return Ok(None);
+        }
+        let grant = self.grant_key_lease(request, &found);
+        Ok(grant.map(|grant| {
+            let mut location = self.location(&found, page.as_ref(), None, direct);
+            location.located.grant = Some(grant);
+            location
+        }))
+    }
+
+    /// Returns the value of a stored key if it is no longer than a stripe.
+    fn peek_small(&self, key: &[u8]) -> Option<ObjectRef> {
+        let stripe = self.objects.settings().code.data() * infinicache_erasure::UNIT_MAX;
+        self.features
+            .write_back
+            .peek_written(key)
+            .filter(|found| found.size() <= stripe as u64)
+    }
+}

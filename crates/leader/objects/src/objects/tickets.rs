@@ -1,0 +1,201 @@
+//! Issues [tickets](infinicache_wire::ticket), and opens their writes.
+
+use std::{collections::BTreeMap, sync::Arc, time::Instant};
+
+use bytes::Bytes;
+use infinicache_engine::Error;
+use infinicache_erasure::Code;
+use infinicache_host::{clock, random};
+use infinicache_wire::{
+    ChunkId, MemberId, NodeClass, WriteId,
+    control::Opened,
+    ticket::{self, Ticket, TicketId},
+    token::Permission,
+};
+use parking_lot::Mutex;
+
+use super::Objects;
+use crate::{
+    capacity::open_writes::{OpenWrite, ReserveMode},
+    gc_queue::{GcQueue, GcTask},
+    keys::database::Database,
+};
+
+/// The most unused tickets: all 16 of each of 4,096 clients, in 10 MiB. Further clients get none.
+const MAX_TICKETS: usize = 1 << 16;
+
+/// The unused tickets, in the order of their IDs and so of their expiry.
+#[derive(Debug, Default)]
+pub(super) struct Tickets(Mutex<BTreeMap<WriteId, Issued>>);
+
+#[derive(Debug)]
+struct Issued {
+    secret: u64,
+    code: Code,
+    members: Vec<MemberId>,
+    expires_at: Instant,
+}
+
+impl Tickets {
+    /// Records a ticket, and returns whether there was room for it.
+    fn insert(&self, write: WriteId, issued: Issued) -> bool {
+        let mut all = self.0.lock();
+        let now = clock::now();
+        while let Some(oldest) = all
+            .first_entry()
+            .filter(|entry| entry.get().expires_at <= now)
+        {
+            oldest.remove();
+        }
+        all.len() < MAX_TICKETS && all.insert(write, issued).is_none()
+    }
+
+    fn take(&self, id: TicketId) -> Option<Issued> {
+        let mut all = self.0.lock();
+        all.get(&id.write)
+            .filter(|issued| issued.secret == id.secret)?;
+        all.remove(&id.write)
+    }
+}
+
+/// The units that a client may have sent for a ticket. Dropping this frees them.
+struct SentUnits<'a> {
+    reclaimer: &'a Arc<GcQueue>,
+    write: WriteId,
+    members: Vec<MemberId>,
+}
+
+impl Drop for SentUnits<'_> {
+    fn drop(&mut self) {
+        for (index, member) in (0..).zip(&self.members) {
+            let chunk = ChunkId {
+                write: self.write,
+                index,
+            };
+            self.reclaimer.push(GcTask::Free(chunk, *member));
+        }
+    }
+}
+
+impl Objects {
+    /// Returns a ticket for a value like that of `size` bytes under the stored `key`. There is none if
+    /// its placement would have to wait or to wake a node, or would lack parity.
+    pub fn issue_ticket(&self, key: &[u8], size: u64) -> Option<Ticket> {
+        let writes = &self.shared.writes;
+        let code = self.code_for_ticket(key, size)?;
+        let object_key = self.classify(key);
+        let members = writes
+            .placement
+            .place_on_awake(code, self.must_survive(object_key))?;
+        let unit_min = self.shared.metadata.policies.unit_min().get();
+        let data = code.data() as u64;
+        let is_widest = self
+            .code_for(object_key, NodeClass::Memory, None)
+            .is_ok_and(|widest| widest == code);
+        let most = if is_widest { u64::MAX } else { data * unit_min };
+        let write = writes.open.next_id();
+        let secret = random::u64().ok()?;
+        let issued = Issued {
+            secret,
+            code,
+            members: members.clone(),
+            expires_at: clock::now() + ticket::LIFETIME,
+        };
+        writes.tickets.insert(write, issued).then(|| Ticket {
+            secret,
+            sizes: (data - 1) * unit_min + 1..=most.min(ticket::MAX_BYTES),
+            opened: Opened {
+                write,
+                data: code.data() as u8,
+                parity: code.parity() as u8,
+                routes: self.shared.nodes.routes().to(
+                    members.iter().copied(),
+                    write,
+                    Permission::Put,
+                ),
+                members,
+                reserved: ticket::MAX_BYTES,
+                reference: None,
+            },
+        })
+    }
+
+    /// Opens the write of a ticket as a value of `size` bytes for the stored `key`, and reserves its space.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::NoWrite`] if the ticket is unknown or does not suit the value, or the value is refused.
+    /// An ordinary write then finds the reason.
+    pub async fn redeem_ticket(&self, id: TicketId, key: Bytes, size: u64) -> Result<(), Error> {
+        let writes = &self.shared.writes;
+        let Issued { code, members, .. } = writes.tickets.take(id).ok_or(Error::NoWrite)?;
+        let mut units = SentUnits {
+            reclaimer: &writes.reclaimer,
+            write: id.write,
+            members,
+        };
+        self.check_writable(&key)
+            .and(self.check_length(size))
+            .map_err(|_| Error::NoWrite)?;
+        let object_key = self.classify(&key);
+        let admitted = writes
+            .admit(object_key, NodeClass::Memory, Some(size))
+            .await;
+        if self.code_for_ticket(&key, size) != Some(code) {
+            return Err(Error::NoWrite);
+        }
+        let members = writes.placement.accept(
+            NodeClass::Memory,
+            &units.members,
+            code,
+            self.must_survive(object_key),
+        );
+        let members = members.ok_or(Error::NoWrite)?;
+        let mut write = OpenWrite::new(
+            id.write,
+            key.clone(),
+            object_key.role,
+            code,
+            Some(size),
+            false,
+            members,
+        );
+        write.may_overtake_units = true;
+        write.set_admission(admitted);
+        // From here on, an abort frees them.
+        units.members.clear();
+        let opening = writes.open_write(write.with_reserve_mode(ReserveMode::Whole));
+        opening.await.map(drop).map_err(|_| Error::NoWrite)
+    }
+
+    /// Frees the units of a ticket that its client will not redeem.
+    pub fn cancel_ticket(&self, write: WriteId) {
+        let writes = &self.shared.writes;
+        let issued = writes.tickets.0.lock().remove(&write);
+        if let Some(Issued { members, .. }) = issued {
+            drop(SentUnits {
+                reclaimer: &writes.reclaimer,
+                write,
+                members,
+            });
+        }
+    }
+
+    /// Returns the code of a value, if nothing but its size decides where it goes.
+    fn code_for_ticket(&self, key: &[u8], size: u64) -> Option<Code> {
+        let object_key = self.classify(key);
+        let policies = &self.shared.metadata.policies;
+        let is_special = object_key.role.is_internal()
+            || Database::of(key).is_hidden()
+            || policies.overrides_placement(key)
+            || policies.has_origin(key)
+            || self.shared.writes.placement.has_classes();
+        if is_special || !(1..=ticket::MAX_BYTES).contains(&size) {
+            return None;
+        }
+        let code = self
+            .code_for(object_key, NodeClass::Memory, Some(size))
+            .ok()?;
+        (code.parity() == self.shared.settings.code.parity()).then_some(code)
+    }
+}
