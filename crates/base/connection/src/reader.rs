@@ -7,7 +7,7 @@
 //! Between commands, a peer may stay idle indefinitely unless an idle timeout is set. Within a
 //! command it holds buffers, so the stall timeout applies.
 
-use std::{io, mem, time::Duration};
+use std::{future::poll_fn, io, mem, pin::pin, task::Poll, time::Duration};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use infinicache_host::clock::within;
@@ -26,6 +26,10 @@ pub(super) const READ_AHEAD: usize = 16 * 1024;
 /// arguments still refer to allocates a new one, which must not happen on every tiny read.
 const MIN_SPARE_CAPACITY: usize = READ_AHEAD / 4;
 
+/// The bytes to read beyond a long argument. A short read then shows that nothing follows, which
+/// saves a yield and a read that would block. A full one usually brings the next command's header.
+const READ_BEYOND: usize = 256;
+
 /// A stream that a connection reads from.
 pub trait Input: AsyncRead + Unpin + Send {}
 impl<R: AsyncRead + Unpin + Send> Input for R {}
@@ -41,7 +45,7 @@ pub(super) struct Reader<R> {
     pub(super) turns: Turns,
     received: Received,
     /// True if the last read filled the buffer, so more data may be available immediately.
-    may_have_more: bool,
+    pub(super) may_have_more: bool,
     /// The error from reading a value. No further reads are possible after it.
     failure: Option<Error>,
 }
@@ -115,7 +119,7 @@ impl<R: Input> Reader<R> {
             return Err(failure);
         }
         let needed = self.parser.bytes_needed(&self.ahead);
-        let wanted = needed.max(READ_AHEAD);
+        let wanted = (needed + READ_BEYOND).max(READ_AHEAD);
         if self.ahead.capacity() - self.ahead.len() < needed.max(MIN_SPARE_CAPACITY) {
             self.ahead.reserve(wanted);
         }
@@ -141,6 +145,29 @@ impl<R: Input> Reader<R> {
             0 => Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
             _ => Ok(true),
         }
+    }
+
+    /// Reads bytes that have already arrived, and returns their number. Waits for other
+    /// connections, but never for the peer. An error is left for the next read.
+    pub(super) async fn fill_arrived(&mut self) -> usize {
+        if !mem::take(&mut self.may_have_more) {
+            return 0;
+        }
+        self.turns.next().await;
+        let before = self.ahead.len();
+        let filled = {
+            let mut filling = pin!(self.fill());
+            poll_fn(|context| Poll::Ready(filling.as_mut().poll(context))).await
+        };
+        if let Poll::Ready(Err(failure)) = filled {
+            self.failure = Some(failure);
+        }
+        self.ahead.len() - before
+    }
+
+    /// See [`Parser::buffer_large`].
+    pub(super) fn buffer_large(&mut self, command: Command) -> Option<Command> {
+        self.parser.buffer_large(command)
     }
 
     /// Takes the write references of discarded commands.

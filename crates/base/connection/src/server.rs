@@ -142,6 +142,33 @@ impl<R: Input, W: Output> Connection<R, W> {
         self.taken -= 1;
     }
 
+    /// Like [`Self::put_back`], but has the command's large argument buffered if it is arriving and
+    /// memory is spare. Returns whether it will be. The command is then ready once it is complete.
+    pub fn put_back_to_buffer(&mut self, command: Command) -> bool {
+        let unchanged = if self.reader.may_have_more {
+            self.reader.buffer_large(command)
+        } else {
+            Some(command)
+        };
+        self.next = unchanged.map(Ok);
+        self.taken -= 1;
+        self.next.is_none()
+    }
+
+    /// Returns whether another command is ready, or may be in the socket.
+    pub fn may_have_more(&mut self) -> bool {
+        self.is_ready() || self.reader.may_have_more
+    }
+
+    /// Reads more of an incomplete command without waiting for the peer. Returns the number of
+    /// bytes read. Errors are left for [`Self::next_command`].
+    pub async fn read_arrived(&mut self) -> usize {
+        match self.next {
+            Some(_) => 0,
+            None => self.reader.fill_arrived().await,
+        }
+    }
+
     /// Returns the number of commands taken, excluding those [put back](Self::put_back).
     pub fn taken(&self) -> u64 {
         self.taken

@@ -73,17 +73,26 @@ pub struct MemoryClaim {
 impl MemoryClaim {
     /// Grows the claim to cover `bytes`. Returns `false` if the budget does not allow it.
     pub fn grow_to(&mut self, memory: &ClientMemory, bytes: usize) -> bool {
+        let capacity = if bytes <= MAX_SMALL_CLAIM {
+            CAPACITY
+        } else {
+            LARGE_CAPACITY
+        };
+        self.grow_within(memory, bytes, capacity)
+    }
+
+    /// Like [`Self::grow_to`], for memory that only saves time. Leaves room for the largest claim.
+    pub fn grow_if_spare(&mut self, memory: &ClientMemory, bytes: usize) -> bool {
+        self.grow_within(memory, bytes, LARGE_CAPACITY - CLAIM_MAX)
+    }
+
+    fn grow_within(&mut self, memory: &ClientMemory, bytes: usize, capacity: usize) -> bool {
         if bytes <= self.bytes + STEP {
             return true;
         }
         let wanted = bytes.next_multiple_of(STEP);
         let more = wanted - self.bytes;
         let used = memory.0.fetch_add(more, Relaxed) + more;
-        let capacity = if wanted <= MAX_SMALL_CLAIM {
-            CAPACITY
-        } else {
-            LARGE_CAPACITY
-        };
         let fits = wanted <= CLAIM_MAX && used <= capacity;
         if fits {
             self.bytes = wanted;
@@ -106,6 +115,15 @@ impl Drop for MemoryClaim {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn spare_claims_leave_space_for_the_largest_one() {
+        let memory = ClientMemory::default();
+        let mut spare = MemoryClaim::default();
+        while spare.grow_if_spare(&memory, spare.bytes + 2 * STEP) {}
+        assert!(memory.used() > 0);
+        assert!(MemoryClaim::default().grow_to(&memory, CLAIM_MAX));
+    }
 
     #[test]
     fn large_claims_leave_space_for_small_ones() {

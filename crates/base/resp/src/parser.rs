@@ -86,6 +86,8 @@ pub struct Parser {
     pub discarded_references: Vec<Bytes>,
     /// Bytes of a large argument that are still in the stream.
     large: Option<u64>,
+    /// True if the next argument is large, but [buffered](Self::buffer_large).
+    buffers_large: bool,
     /// Number of input bytes already searched for a line ending.
     searched: usize,
 }
@@ -139,7 +141,7 @@ impl Parser {
                     ..self.command()
                 }));
             }
-            if !self.try_reserve(length) {
+            if !self.buffers_large && !self.try_reserve(length) {
                 self.length = None;
                 self.large = Some(length);
                 return Ok(Some(self.command()));
@@ -152,6 +154,26 @@ impl Parser {
         let command = self.command();
         self.count = 0;
         Ok(Some(command))
+    }
+
+    /// Takes back the command that was just parsed, to return it again with its large argument
+    /// buffered. Returns `command` if that argument is a reference, or no memory is spare.
+    pub fn buffer_large(&mut self, mut command: Command) -> Option<Command> {
+        let (Some(length), None) = (command.large, &command.reference) else {
+            return Some(command);
+        };
+        let buffered = cost(&command.args);
+        let total = length.saturating_add((buffered + ITEM_COST) as u64);
+        let (claim, memory) = (&mut command.memory, &self.limits.memory);
+        if total > MAX_BUFFERED as u64 || !claim.grow_if_spare(memory, total as usize) {
+            return Some(command);
+        }
+        self.args = command.args;
+        self.claim = command.memory;
+        self.buffered = buffered;
+        self.length = self.large.take();
+        self.buffers_large = true;
+        None
     }
 
     /// Returns the number of bytes of the large argument that remain in the stream.
@@ -289,6 +311,7 @@ impl Parser {
     fn keep(&mut self, arg: Bytes) {
         self.buffered += ITEM_COST + arg.len();
         self.args.push(arg);
+        self.buffers_large = false;
         self.length = None;
         self.missing -= 1;
     }

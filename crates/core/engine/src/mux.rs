@@ -124,6 +124,28 @@ impl Mux {
         &self.0.0
     }
 
+    /// Queues a request. `made` is its start time on the lease clock.
+    fn queue(
+        self,
+        member: MemberId,
+        request: Request,
+        credit: Option<OwnedSemaphorePermit>,
+        made: Instant,
+        deadline: Instant,
+    ) -> PendingCall {
+        let frame = request.into_frame(NO_REPLY_ID, member);
+        let mut slots = self.shared().slots();
+        let id = slots.begin(frame, made, deadline);
+        if let Some(credit) = credit {
+            slots.hold_credit(id, credit);
+        }
+        drop(slots);
+        PendingCall {
+            mux: Some(self),
+            id,
+        }
+    }
+
     /// Queues a frame that expects no reply. Returns false if the queue is full or closed.
     pub fn post(&self, frame: Frame) -> bool {
         self.shared().slots().post(frame)
@@ -218,26 +240,6 @@ impl MuxLink {
         .await
     }
 
-    /// Queues a request. `made` is its start time on the lease clock.
-    fn queue(
-        &self,
-        request: Request,
-        credit: Option<OwnedSemaphorePermit>,
-        made: Instant,
-        deadline: Instant,
-    ) -> PendingCall {
-        let frame = request.into_frame(NO_REPLY_ID, self.member);
-        let mut slots = self.mux.shared().slots();
-        let id = slots.begin(frame, made, deadline);
-        if let Some(credit) = credit {
-            slots.hold_credit(id, credit);
-        }
-        PendingCall {
-            mux: Some(self.mux.clone()),
-            id,
-        }
-    }
-
     /// Waits for credit to send `bytes`. Returns `None` if there is none by `deadline`.
     async fn take_credit(&self, bytes: usize, deadline: Instant) -> Option<OwnedSemaphorePermit> {
         let bytes = u32::try_from(bytes).expect("a payload is at most one unit");
@@ -264,7 +266,8 @@ impl MuxLink {
             },
             _ => None,
         };
-        let call = self.queue(request, credit, clock::boottime(), deadline);
+        let mux = self.mux.clone();
+        let call = mux.queue(self.member, request, credit, clock::boottime(), deadline);
         sent();
         let reply = call.await;
         if reply == Reply::Unreachable {
@@ -300,7 +303,7 @@ impl NodeLink for MuxLink {
 pub async fn ask_at_once(asked: Vec<(MuxLink, Request)>, deadline: Instant) -> Vec<Reply> {
     let (mut calls, made) = (Vec::with_capacity(asked.len()), clock::boottime());
     for (link, request) in asked {
-        calls.push(link.queue(request, None, made, deadline));
+        calls.push(link.mux.queue(link.member, request, None, made, deadline));
     }
     let mut replies = Vec::with_capacity(calls.len());
     // Await in reverse: the last reply probably arrives last, so the task is woken only once.

@@ -13,6 +13,7 @@
 pub(crate) mod admission;
 pub(crate) mod batch;
 pub(crate) mod call;
+mod following;
 pub(crate) mod large_keys;
 pub(crate) mod named_keys;
 pub(crate) mod outcome;

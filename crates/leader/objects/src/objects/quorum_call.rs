@@ -70,9 +70,18 @@ impl QuorumCaller {
         request: impl Fn(u8) -> Request,
         quorum: &mut impl Quorum,
     ) {
-        if quorum.is_reached(&self.membership) {
-            return;
+        if !quorum.is_reached(&self.membership) {
+            // Boxed, because it is rare and would enlarge the future of every write.
+            Box::pin(self.call_outstanding(spare, request, quorum)).await;
         }
+    }
+
+    async fn call_outstanding(
+        &self,
+        spare: usize,
+        request: impl Fn(u8) -> Request,
+        quorum: &mut impl Quorum,
+    ) {
         let mut asking: FuturesUnordered<_> = quorum
             .outstanding()
             .into_iter()

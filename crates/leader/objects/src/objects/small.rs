@@ -7,7 +7,7 @@
 //! If a member fails, clients see no change, and the value falls back to an ordinary upload, which
 //! can replace members.
 
-use std::convert::Infallible;
+use std::{convert::Infallible, mem};
 
 use bytes::Bytes;
 use infinicache_engine::{CommitOutcome, Error, Pool, WriteOptions, read::reserve};
@@ -159,7 +159,8 @@ impl Objects {
             .shared
             .commits
             .install(opened.write, &commit_record, &members)?;
-        drop(attempt);
+        // The write is closed, so an abort would only lock the table to find nothing.
+        mem::forget(attempt);
         self.shared
             .settings
             .hot_cache

@@ -1,6 +1,6 @@
 //! Runs commands that need only the keyspace, concurrently if they are pipelined.
 //!
-//! Consecutive commands that have already been received run concurrently if none can observe the
+//! Consecutive commands that have already arrived run concurrently if none can observe the
 //! effects of another. Their replies are sent in order. This batches both the requests to nodes and
 //! the replies into few socket writes.
 //!
@@ -17,15 +17,15 @@ use futures_util::{
     poll,
 };
 use infinicache_cache::Keyspace;
-use infinicache_connection::{Connection, Error, Input, Output};
+use infinicache_connection::{Error, Input, Output};
 use infinicache_engine::read::Window;
-use infinicache_resp::Command;
+use infinicache_resp::{Command, MemoryClaim};
 use redis_protocol::resp2::types::BytesFrame;
 
 use super::{
     admission,
     admission::Caller,
-    batch::Batch,
+    following::{Following, Received},
     large_keys,
     outcome::{Done, Outcome, ToSend, start_window},
     values,
@@ -38,7 +38,6 @@ use crate::{
     error_reply::ErrorReply,
     session::{RedisSession, reply::Flow},
     stats::record::{CommandRecord, CommandResult},
-    table,
     table::spec::{Spec, ValueVerb, Verb, arity_allows},
     value::read::{Found, Readable, Reading, read_to_end},
 };
@@ -69,7 +68,7 @@ pub(crate) fn verb(spec: &Spec) -> Option<ValueVerb> {
 }
 
 /// Returns whether a command names keys, has a valid arity and has been fully received.
-fn is_on_keys(spec: &Spec, command: &Command) -> bool {
+pub(super) fn is_on_keys(spec: &Spec, command: &Command) -> bool {
     let has_keys = spec.keys.among(&command.args).next().is_some();
     has_keys && command.large.is_none() && arity_allows(spec.arity, command.count)
 }
@@ -262,24 +261,13 @@ pub(crate) async fn run_pipelined<R: Input, W: Output>(
     command: Command,
 ) -> Result<Flow, Error> {
     if command.large.is_some() {
-        return run_large(session, spec, verb, command).await;
+        // Boxed, or it would enlarge the future of every small command.
+        return Box::pin(run_large(session, spec, verb, command)).await;
     }
-    let buffering = Buffering::new(&session.keyspace, session.is_sending());
-    let may_batch = session.presence.is_plain();
-    let (state, client) = (&session.state, &session.client);
-    let is_admitted =
-        |spec: &Spec, args: &[Bytes]| admission::admit(state, client, spec, args).is_ok();
-    let connection = &mut session.connection;
-    let ran = run_concurrently(
-        buffering,
-        connection,
-        is_admitted,
-        spec,
-        verb,
-        &command,
-        may_batch,
-    )
-    .await;
+    let is_behind = session.is_sending();
+    let following = Following::of(session);
+    let buffering = Buffering::new(following.keyspace, is_behind);
+    let ran = run_concurrently(buffering, following, spec, verb, &command).await;
     let (first, rest) = match ran {
         Ran::Immediate(done) => {
             answer_done(session, spec.name, done);
@@ -298,8 +286,17 @@ pub(crate) async fn run_pipelined<R: Input, W: Output>(
         }
         Ran::Waited(first, rest) => (first, rest),
     };
+    answer_in_order(session, ((spec, verb, command), first), rest).await
+}
+
+/// Replies to a command and to those that ran concurrently with it.
+async fn answer_in_order<R: Input, W: Output>(
+    session: &mut RedisSession<R, W>,
+    first: (Received, Outcome),
+    Rest { outcomes, _claim }: Rest,
+) -> Result<Flow, Error> {
     let begun = session.begun;
-    let (mut next, mut rest) = (Some(((spec, verb, command), first)), rest.into_iter());
+    let (mut next, mut rest) = (Some(first), outcomes.into_iter());
     while let Some(((spec, _, command), mut outcome)) = next.take().or_else(|| rest.next()) {
         if outcome.unread().is_some() && rest.len() > 0 && !session.is_sending() {
             let later = rest.as_mut_slice().iter_mut().map(|(_, it)| it);
@@ -313,7 +310,8 @@ pub(crate) async fn run_pipelined<R: Input, W: Output>(
     Ok(Flow::Continue)
 }
 
-/// Runs a command that has an argument still in the socket.
+/// Runs a command that has an argument still in the socket. A `SET` commits together with the
+/// commands that have arrived behind its value.
 async fn run_large<R: Input, W: Output>(
     session: &mut RedisSession<R, W>,
     spec: &'static Spec,
@@ -323,12 +321,19 @@ async fn run_large<R: Input, W: Output>(
     // Make earlier commands visible in the metrics.
     session.flush_metrics();
     let is_behind = session.is_sending();
-    let (args, count) = (command.args.clone(), command.count);
-    let (state, client) = (&session.state, &session.client);
+    let logged = Command {
+        args: command.args.clone(),
+        count: command.count,
+        ..Command::default()
+    };
+    let mut following = Following::of(session);
+    let (state, client, keyspace) = (following.state, following.client, following.keyspace);
+    let buffering = Buffering::new(keyspace, is_behind);
     // Arguments that were still in the socket have not been checked, and rules may have changed.
     let recheck = |args: &[Bytes]| admission::enforce(state, client, spec, args, Caller::Client);
-    let (keyspace, connection) = (&session.keyspace, &mut session.connection);
+    let mut rest = Rest::default();
     let running = async {
+        let connection = &mut *following.connection;
         let taken = large_keys::take(connection, spec.keys, command).await?;
         let command = match taken {
             Ok(command) => command,
@@ -341,10 +346,19 @@ async fn run_large<R: Input, W: Output>(
                     recheck(&received.call(spec.name))?;
                     Ok(received)
                 });
-                return Ok(match received {
-                    Ok(received) => received.commit(keyspace).await,
-                    Err(refused) => Outcome::Done(Done::refused(refused, None)),
-                });
+                let received = match received {
+                    Ok(received) => received,
+                    Err(refused) => return Ok(Outcome::Done(Done::refused(refused, None))),
+                };
+                let key = [Bytes::new(), received.key.clone()];
+                let others = async {
+                    if following.connection.may_have_more() && following.admits_new_arrivals() {
+                        let taken = following.take(spec, &key).await;
+                        rest = run_rest(buffering, taken).await;
+                    }
+                };
+                // The commit starts first, because the value's units are held until it ends.
+                return Ok(join(received.commit(keyspace), others).await.0);
             }
             ValueVerb::MSet(form) if command.large.is_some() => {
                 let received = mset::receive(keyspace, connection, spec.name, form, command);
@@ -366,43 +380,45 @@ async fn run_large<R: Input, W: Output>(
         if let Err(refused) = recheck(&args) {
             return Ok(Outcome::Done(Done::refused(refused, None)));
         };
-        let buffering = Buffering::new(keyspace, is_behind);
         Ok(finish(buffering, begin(buffering, spec, verb, &args).await).await)
     };
     match running.await {
-        Ok(outcome) => {
-            answer(session, spec.name, outcome).await?;
-            session.record_slow_log(spec, &args, count);
-        }
+        Ok(outcome) => answer_in_order(session, ((spec, verb, logged), outcome), rest).await,
         Err(error) => {
             session.result = CommandResult::Error;
             session.record_command(spec.name);
-            return Err(error);
+            Err(error)
         }
     }
-    Ok(Flow::Continue)
 }
 
 /// The outcomes of a command and of the commands that ran concurrently with it.
+#[expect(
+    clippy::large_enum_variant,
+    reason = "boxing would allocate for each command"
+)]
 enum Ran {
     /// The command completed without waiting.
     Immediate(Done),
     /// The command read a stripe in the hot cache.
     Stripe(Bytes),
-    Waited(Outcome, Vec<(Received, Outcome)>),
+    Waited(Outcome, Rest),
 }
 
-/// A pipelined command that joins a batch.
-type Received = (&'static Spec, ValueVerb, Command);
+/// The commands that ran concurrently with the first one, and their outcomes.
+#[derive(Default)]
+struct Rest {
+    outcomes: Vec<(Received, Outcome)>,
+    /// The memory of their arguments.
+    _claim: MemoryClaim,
+}
 
 async fn run_concurrently<R: Input, W: Output>(
     buffering: Buffering<'_>,
-    connection: &mut Connection<R, W>,
-    is_admitted: impl Fn(&Spec, &[Bytes]) -> bool,
+    mut following: Following<'_, R, W>,
     spec: &'static Spec,
     verb: ValueVerb,
     command: &Command,
-    may_batch: bool,
 ) -> Ran {
     let mut beginning = pin!(begin(buffering, spec, verb, &command.args));
     let begun = match poll!(beginning.as_mut()) {
@@ -418,7 +434,7 @@ async fn run_concurrently<R: Input, W: Output>(
     }
     // A long range runs alone, so that sending it does not wait for other commands.
     let is_large = |readable: &Readable| !Window::suits(readable.length());
-    let is_alone = !may_batch
+    let is_alone = !following.presence.is_plain()
         || !is_on_keys(spec, command)
         || matches!(&begun, Some(Begun::Read(readable)) if is_large(readable));
     let mut first = pin!(async {
@@ -428,43 +444,25 @@ async fn run_concurrently<R: Input, W: Output>(
         };
         finish(buffering, begun).await
     });
-    if is_alone || !connection.is_ready() {
-        return Ran::Waited(first.as_mut().await, Vec::new());
+    if is_alone || !following.connection.may_have_more() {
+        return Ran::Waited(first.as_mut().await, Rest::default());
     }
-    let others = take_batch(connection, is_admitted, spec, &command.args);
-    let rest = others.iter().map(async |(spec, verb, command)| {
+    let taken = following.take(spec, &command.args).await;
+    let (first, rest) = join(first, run_rest(buffering, taken)).await;
+    Ran::Waited(first, rest)
+}
+
+/// Runs the commands of [`Following::take`] concurrently.
+async fn run_rest(buffering: Buffering<'_>, (others, claim): (Vec<Received>, MemoryClaim)) -> Rest {
+    let running = others.iter().map(async |(spec, verb, command)| {
         let begun = begin(buffering, spec, *verb, &command.args).await;
         finish(buffering, begun).await
     });
-    let (first, rest) = join(first, join_all(rest)).await;
-    Ran::Waited(first, others.into_iter().zip(rest).collect())
-}
-
-/// Takes the received commands that can run concurrently with the command `args` and each other.
-fn take_batch<R: Input, W: Output>(
-    connection: &mut Connection<R, W>,
-    is_admitted: impl Fn(&Spec, &[Bytes]) -> bool,
-    spec: &Spec,
-    args: &[Bytes],
-) -> Vec<Received> {
-    let mut others = Vec::new();
-    let mut batch = Batch::default();
-    batch.try_add(spec, args);
-    while let Some(command) = connection.ready() {
-        let spec = command.args.first().and_then(|name| table::find(name));
-        let other = spec.and_then(|spec| Some((spec, verb(spec)?)));
-        let other = other.filter(|(spec, _)| {
-            is_on_keys(spec, &command)
-                && is_admitted(spec, &command.args)
-                && batch.try_add(spec, &command.args)
-        });
-        let Some((spec, verb)) = other else {
-            connection.put_back(command);
-            break;
-        };
-        others.push((spec, verb, command));
+    let outcomes = join_all(running).await;
+    Rest {
+        outcomes: others.into_iter().zip(outcomes).collect(),
+        _claim: claim,
     }
-    others
 }
 
 /// Queues a reply, and reports it to the observer.

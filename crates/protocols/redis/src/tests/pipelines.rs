@@ -1,10 +1,14 @@
 //! Tests that pipelined commands, which may run in batches, behave as if run one at a time.
 
+use bytes::Buf;
+use infinicache_connection::Connection;
 use proptest::prelude::*;
 use redis_protocol::resp2::types::BytesFrame;
+use tokio::io::{AsyncWriteExt, duplex, split};
+use tokio_util::sync::CancellationToken;
 
 use super::harness::{Running, bulk, error, request, simple};
-use crate::fixture::Sizes;
+use crate::{ServerConfig, dispatch::dispatch, fixture::Sizes, session::RedisSession};
 
 /// Sends `requests` in one pipeline. Returns the replies and the numbers of hits and misses.
 async fn answers(requests: &[Vec<&[u8]>], hot_cache: u64) -> (Vec<BytesFrame>, (u64, u64)) {
@@ -97,6 +101,53 @@ proptest! {
         let answered = runtime.block_on(answers(&requests, hot_cache));
         prop_assert_eq!(answered, expected(&requests));
     }
+}
+
+#[tokio::test]
+async fn arrived_writes_run_as_one_batch_that_does_not_wait_for_a_later_value() {
+    for size in [1 << 10, 50 << 10, 200 << 10] {
+        let server = Running::start().await;
+        let (ours, mut theirs) = duplex(8 << 20);
+        let (reader, writer) = split(ours);
+        let connection = Connection::new(reader, writer, ServerConfig::default().timeouts);
+        let (state, end) = (server.state.clone(), CancellationToken::new());
+        let mut session = RedisSession::new(state, connection, String::new(), String::new(), end);
+        let set = |key: u8| request(&[b"SET", &[key], &vec![key; size]]);
+        let bytes: Vec<u8> = (0..17).flat_map(set).collect();
+        let (arrived, late) = bytes.split_at(bytes.len() - 100);
+
+        for (bytes, taken, replies) in [(arrived, 16, 16), (late, 17, 1)] {
+            theirs.write_all(bytes).await.unwrap();
+            let next = session
+                .connection
+                .next_command(std::future::pending::<()>());
+            let command = next.await.unwrap().unwrap();
+            dispatch(&mut session, command).await.unwrap();
+            assert_eq!(session.connection.taken(), taken, "{size}");
+            let queued = session.connection.replies();
+            let queued = queued.copy_to_bytes(queued.remaining());
+            assert_eq!(queued, "+OK\r\n".repeat(replies), "{size}");
+        }
+        assert_eq!(session.connection.limits().memory.used(), 0);
+        let mut peer = server.connect().await;
+        for key in 0..17 {
+            assert!(peer.ask_args(&[b"GET", &[key]]).await == bulk(vec![key; size]));
+        }
+    }
+}
+
+#[tokio::test]
+async fn pipelined_large_writes_keep_their_order_and_options() {
+    let values = [70_000, 50_000, 600_000, 100_000, 200_000].map(|size| vec![size as u8; size]);
+    let keys: [&[u8]; 3] = [b"a", b"b", b"c"];
+    let requests: Vec<Vec<&[u8]>> = (0..40)
+        .map(|at| match at % 7 {
+            3 => vec![&b"SET"[..], keys[at % 3], &values[at % 5], b"NX"],
+            6 => vec![&b"STRLEN"[..], keys[(at + 2) % 3]],
+            _ => vec![&b"SET"[..], keys[at % 3], &values[at % 5]],
+        })
+        .collect();
+    assert_eq!(answers(&requests, 0).await.0, expected(&requests).0);
 }
 
 #[tokio::test]

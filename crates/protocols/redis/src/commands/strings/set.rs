@@ -217,6 +217,11 @@ pub(crate) fn is_value_large(form: SetForm, command: &Command) -> bool {
     command.large.is_some() && command.args.len() <= form.value_at()
 }
 
+/// Returns whether the value is the argument after those that have been read.
+pub(crate) fn is_value_next(form: SetForm, command: &Command) -> bool {
+    command.args.len() == form.value_at()
+}
+
 /// Receives a value that is still in the socket. The inner error is the reply to send.
 ///
 /// # Errors
