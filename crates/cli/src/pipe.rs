@@ -116,6 +116,21 @@ impl FileSnapshot {
     }
 }
 
+/// Reads all of a regular file in one call, blocking. Returns `None` if that fails, if the file has more than
+/// `limit` bytes, or if it changes meanwhile.
+pub fn read_whole(file: &File, limit: u64) -> Option<Bytes> {
+    let snapshot = FileSnapshot::of(file).ok()?;
+    let length = snapshot.map_or(0, |snapshot| snapshot.length);
+    if length > limit {
+        return None;
+    }
+    // A file in `/proc` only claims to be empty.
+    let mut contents = Vec::with_capacity(length.max(1) as usize);
+    let read = rustix::io::read(file, spare_capacity(&mut contents)).ok()?;
+    let is_whole = read as u64 == length && FileSnapshot::of(file).ok()? == snapshot;
+    is_whole.then(|| contents.into())
+}
+
 /// Reads up to one block. Returns an empty buffer at the end of the file.
 fn read_block(file: &File) -> io::Result<Bytes> {
     let mut block = Vec::with_capacity(BLOCK);
@@ -276,6 +291,17 @@ mod tests {
                 "the file changed while it was being read"
             );
         }
+    }
+
+    #[test]
+    fn whole_file_is_read_only_if_its_length_is_known_and_within_the_limit() {
+        let read = |path, limit| read_whole(&File::open(path).unwrap(), limit);
+        let contents = std::fs::read("Cargo.toml").unwrap();
+        let length = contents.len() as u64;
+        assert_eq!(read("Cargo.toml", length).unwrap(), contents);
+        assert_eq!(read("Cargo.toml", length - 1), None);
+        #[cfg(target_os = "linux")]
+        assert_eq!(read("/proc/version", u64::MAX), None);
     }
 
     #[tokio::test]

@@ -3,6 +3,7 @@
 use std::{fs::File, time::Duration};
 
 use anyhow::{Context, Result, bail};
+use bytes::Bytes;
 use clap::Args;
 use infinicache_client::{
     Bucket, BucketClient, Client, Error, ErrorKind, Name, ObjectOptions, PutOptions,
@@ -90,6 +91,50 @@ impl Store<'_> {
         }
     }
 
+    /// Uploads `files` from memory, in any order. Returns whether the condition of each held, or `None` if it
+    /// failed. A bucket requires [`Self::send`] for `--xx`.
+    pub async fn send_many(
+        self,
+        files: Vec<(Key, Bytes)>,
+        options: UploadOptions,
+    ) -> Vec<Option<bool>> {
+        match self {
+            Self::Values(client) => {
+                let results = client.put_many_with(files, options.for_client(None)).await;
+                outcomes(results, ErrorKind::PreconditionFailed)
+            }
+            Self::Buckets(client) => {
+                let (keys, contents): (Vec<Key>, Vec<Bytes>) = files.into_iter().unzip();
+                let (Some((bucket, names)), false) = (locate_all(client, &keys), options.xx) else {
+                    return vec![None; keys.len()];
+                };
+                let mut object_options = ObjectOptions::default().unordered();
+                if options.nx {
+                    object_options = object_options.if_absent();
+                }
+                let objects = names.into_iter().zip(contents).collect();
+                let results = bucket.put_many(objects, &object_options).await;
+                outcomes(results, ErrorKind::PreconditionFailed)
+            }
+        }
+    }
+
+    /// Returns whether each of `keys` exists, or `None` if its request failed.
+    pub async fn exists_many(self, keys: &[Key]) -> Vec<Option<bool>> {
+        match self {
+            Self::Values(client) => {
+                let results = client.exists_many(keys).await;
+                results.into_iter().map(Result::ok).collect()
+            }
+            Self::Buckets(client) => match locate_all(client, keys) {
+                Some((bucket, names)) => {
+                    outcomes(bucket.stat_many(&names).await, ErrorKind::NotFound)
+                }
+                None => vec![None; keys.len()],
+            },
+        }
+    }
+
     /// Returns whether `key` exists.
     ///
     /// # Errors
@@ -112,22 +157,39 @@ impl Store<'_> {
     /// As for [`Self::exists`].
     pub async fn count_missing(self, keys: &[Key]) -> Result<usize> {
         let mut missing = 0;
-        match self {
-            Self::Values(client) => {
-                for keys in keys.chunks(BATCH) {
-                    let found = client.stat_many(keys).await?;
+        for keys in keys.chunks(BATCH) {
+            let mut unknown = Vec::new();
+            for (key, exists) in keys.iter().zip(self.exists_many(keys).await) {
+                match exists {
+                    Some(exists) => missing += usize::from(!exists),
+                    None => unknown.push(key),
+                }
+            }
+            match self {
+                // The user may be allowed to locate values, but not to run `EXISTS`.
+                Self::Values(client) => {
+                    let found = client.stat_many(unknown).await?;
                     let errors = found.into_iter().filter_map(Result::err);
                     missing += errors.filter(|it| it.kind() == ErrorKind::NotFound).count();
                 }
-            }
-            Self::Buckets(_) => {
-                for key in keys {
-                    missing += usize::from(!self.exists(key).await?);
+                Self::Buckets(_) => {
+                    for key in unknown {
+                        missing += usize::from(!self.exists(key).await?);
+                    }
                 }
             }
         }
         Ok(missing)
     }
+}
+
+/// Returns `true` for each success, `false` for each error of the kind `negative`, and `None` for other errors.
+fn outcomes<T>(results: Vec<Result<T, Error>>, negative: ErrorKind) -> Vec<Option<bool>> {
+    let outcome = |result: Result<T, Error>| match result {
+        Ok(_) => Some(true),
+        Err(error) => (error.kind() == negative).then_some(false),
+    };
+    results.into_iter().map(outcome).collect()
 }
 
 /// Returns the kind of an error of the client library.
@@ -181,6 +243,13 @@ fn locate(client: &BucketClient, key: &Key) -> Result<(Bucket, String)> {
         bail!("the key of an object must be valid UTF-8");
     };
     Ok((client.bucket(object.bucket), object.key))
+}
+
+/// Returns the bucket that all `keys` are in and their names there, or `None` if one is invalid.
+fn locate_all(client: &BucketClient, keys: &[Key]) -> Option<(Bucket, Vec<String>)> {
+    let (bucket, _) = locate(client, keys.first()?).ok()?;
+    let name = |key| Some(locate(client, key).ok()?.1);
+    Some((bucket, keys.iter().map(name).collect::<Option<_>>()?))
 }
 
 /// Returns the ETag of an object, or `None` if it does not exist.

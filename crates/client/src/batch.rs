@@ -51,7 +51,20 @@ impl Client {
         &self,
         keys: impl IntoIterator<Item = K>,
     ) -> Vec<Result<Bytes, Error>> {
-        let get = |proxy, window| self.get_window(proxy, window);
+        let get = |proxy, window| self.get_window(proxy, window, None);
+        self.in_windows(without_values(keys), read_window, get)
+            .await
+    }
+
+    /// Like [`get_many`](Self::get_many), but a key fails with [`ErrorKind::NoRoom`] if its value
+    /// would take a window beyond `limit` bytes. It is for the `infinicache` command.
+    #[doc(hidden)]
+    pub async fn get_many_within<K: AsRef<[u8]>>(
+        &self,
+        keys: impl IntoIterator<Item = K>,
+        limit: u64,
+    ) -> Vec<Result<Bytes, Error>> {
+        let get = |proxy, window| self.get_window(proxy, window, Some(limit));
         self.in_windows(without_values(keys), read_window, get)
             .await
     }
@@ -167,20 +180,37 @@ impl Client {
         &self,
         proxy: &LeaderClient,
         window: Vec<Entry>,
+        limit: Option<u64>,
     ) -> Vec<Result<Bytes, Error>> {
         let (keys, in_flight) = (keys_of(window), &Semaphore::new(WINDOW_BYTES));
         let lookups = proxy.look_up(&keys, &EVERYTHING, false).await;
         let mut reads = Vec::with_capacity(keys.len());
+        let too_large = || Error::new(ErrorKind::NoRoom, "the value exceeds the batch's limit");
+        let mut room = limit;
         for (key, lookup) in keys.iter().zip(lookups) {
-            reads.push(async move {
-                let found = lookup.map_err(Error::from_engine)?;
+            let found = lookup.map_err(Error::from_engine).and_then(|found| {
                 let found = found.ok_or(Error::NOT_FOUND)?;
-                let bytes = match &found {
-                    Found::Value(_) => 0,
-                    Found::Located(found) => found.located().size.min(STREAMED_BYTES),
+                let size = match &found {
+                    Found::Value(value) => value.len() as u64,
+                    Found::Located(found) => found.located().size,
                 };
-                let _share = in_flight.acquire_many(bytes as u32).await;
-                read_found(proxy, key, found, EVERYTHING, self.deadline()).await
+                if let Some(room) = &mut room {
+                    *room = room.checked_sub(size).ok_or_else(too_large)?;
+                }
+                Ok((found, size))
+            });
+            reads.push(async move {
+                let (found, size) = found?;
+                let _share = in_flight
+                    .acquire_many(size.min(STREAMED_BYTES) as u32)
+                    .await;
+                // One more byte shows that a larger value has replaced this one during the read.
+                let end = limit.map_or(EVERYTHING.end, |_| size.saturating_add(1));
+                let value = read_found(proxy, key, found, 0..end, self.deadline()).await?;
+                if value.len() as u64 == end {
+                    return Err(too_large());
+                }
+                Ok(value)
             });
         }
         join_all(reads).await

@@ -1,13 +1,19 @@
 //! Runs file transfers concurrently, and reports each one that fails.
+//!
+//! Small files are transferred in groups, which share their round trips. A file that fails in its group is
+//! transferred again alone, which has the retries and the error messages.
 
-use std::time::Duration;
+use std::{cell::RefCell, mem, time::Duration};
 
 use anyhow::{Error, Result};
 use clap::{Args, builder::TypedValueParser};
-use futures_util::{StreamExt, stream};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use infinicache_client::{Error as ClientError, ErrorKind};
 use infinicache_host::backoff::Backoff;
-use tokio::time::{self, Instant};
+use tokio::{
+    sync::Semaphore,
+    time::{self, Instant},
+};
 
 use crate::{
     exit::{self, ExitReason},
@@ -23,6 +29,15 @@ const MAX_CONSECUTIVE_FAILURES: usize = 8;
 const RETRY_FOR: Duration = Duration::from_secs(15);
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
+
+/// The size of the largest file that joins a group, in bytes. Larger ones are streamed.
+const SMALL_FILE_BYTES: u64 = 1 << 20;
+
+/// The most bytes in a group. The default `--jobs` then have as much in flight as one batch of the library.
+pub const GROUP_BYTES: u64 = 2 << 20;
+
+/// The most files in a group, whose round trips are negligible by then.
+const GROUP_FILES: usize = 128;
 
 /// The `--jobs` flag.
 #[derive(Args, Clone, Copy, Debug)]
@@ -44,6 +59,8 @@ pub struct Batch<'a> {
     total: usize,
     succeeded: usize,
     failed: usize,
+    /// The failures of the cache itself since the last success.
+    consecutive: usize,
     /// The exit status that all failures share, or 1 if they differ.
     status: Option<u8>,
 }
@@ -57,6 +74,7 @@ impl<'a> Batch<'a> {
             total,
             succeeded: 0,
             failed: 0,
+            consecutive: 0,
             status: None,
         }
     }
@@ -86,19 +104,77 @@ impl<'a> Batch<'a> {
         transfers: impl Iterator<Item = impl Future<Output = Result<()>>>,
     ) -> Result<()> {
         let mut results = stream::iter(transfers).buffer_unordered(concurrency.jobs);
-        let mut consecutive = 0;
-        while consecutive < MAX_CONSECUTIVE_FAILURES
-            && let Some(result) = results.next().await
-        {
-            match result {
-                Ok(()) => (self.succeeded, consecutive) = (self.succeeded + 1, 0),
-                Err(error) => {
-                    consecutive += usize::from(is_cache_failure(&error));
-                    self.fail(&error);
-                }
+        while let Some(result) = results.next().await
+            && self.record(result).is_ok()
+        {}
+        self.finish()
+    }
+
+    /// Like [`Self::run`], but passes groups of small `files` to `together`, which returns those that it has not
+    /// transferred. These go to `alone`, as do large files and those without a `size`.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::run`].
+    pub async fn run_grouped<'f, F>(
+        self,
+        concurrency: Concurrency,
+        files: impl IntoIterator<Item = &'f F>,
+        size: impl Fn(&F) -> Option<u64>,
+        together: impl AsyncFn(Vec<&'f F>) -> Vec<&'f F>,
+        alone: impl AsyncFn(&'f F) -> Result<()>,
+    ) -> Result<()>
+    where
+        F: 'f,
+    {
+        let batch = RefCell::new(self);
+        // Each group may leave many files, and `--jobs` limits their sum.
+        let permits = Semaphore::new(concurrency.jobs);
+        let run_file = async |file| {
+            let _permit = permits.acquire().await;
+            let result = alone(file).await;
+            batch.borrow_mut().record(result)
+        };
+        let run_group = async |mut group: Vec<&'f F>| {
+            let count = group.len();
+            if count > 1 {
+                group = together(group).await;
+                batch.borrow_mut().succeed(count - group.len());
             }
+            let rest = stream::iter(group).map(Ok);
+            rest.try_for_each_concurrent(None, &run_file).await
+        };
+        let groups = stream::iter(groups(files, size)).map(Ok);
+        // The summary counts the abandoned files.
+        let _ = groups
+            .try_for_each_concurrent(concurrency.jobs, &run_group)
+            .await;
+        batch.into_inner().finish()
+    }
+
+    fn succeed(&mut self, files: usize) {
+        if files > 0 {
+            self.succeeded += files;
+            self.consecutive = 0;
             self.progress.set_files(self.succeeded, self.total);
         }
+    }
+
+    fn record(&mut self, result: Result<()>) -> Result<(), Abandoned> {
+        match result {
+            Ok(()) => self.succeed(1),
+            Err(error) => {
+                self.consecutive += usize::from(is_cache_failure(&error));
+                self.fail(&error);
+            }
+        }
+        if self.consecutive >= MAX_CONSECUTIVE_FAILURES {
+            return Err(Abandoned);
+        }
+        Ok(())
+    }
+
+    fn finish(self) -> Result<()> {
         let Some(status) = self.status else {
             return Ok(());
         };
@@ -113,6 +189,33 @@ impl<'a> Batch<'a> {
         }
         Err(ExitReason::Incomplete { summary, status }.into())
     }
+}
+
+/// The decision not to try the remaining files.
+struct Abandoned;
+
+/// Divides `files` into groups. One that is large or has no `size` is a group by itself.
+fn groups<'f, F>(
+    files: impl IntoIterator<Item = &'f F>,
+    size: impl Fn(&F) -> Option<u64>,
+) -> Vec<Vec<&'f F>> {
+    let mut groups = Vec::new();
+    let mut group = Vec::new();
+    let mut bytes = 0;
+    for file in files {
+        let Some(size) = size(file).filter(|size| *size <= SMALL_FILE_BYTES) else {
+            groups.push(vec![file]);
+            continue;
+        };
+        if group.len() == GROUP_FILES || bytes + size > GROUP_BYTES {
+            groups.push(mem::take(&mut group));
+            bytes = 0;
+        }
+        group.push(file);
+        bytes += size;
+    }
+    groups.push(group);
+    groups
 }
 
 /// Runs `attempt`, and repeats it for a while if the cache is unreachable, is full of clients or times out.
@@ -197,6 +300,41 @@ mod tests {
             Ok(())
         };
         run(20, transfer).await.unwrap();
+        assert_eq!(peak.get(), 3);
+    }
+
+    #[test]
+    fn groups_are_bounded_and_leave_out_large_files() {
+        let lengths = |sizes: &[Option<u64>]| {
+            Vec::from_iter(groups(sizes, |size| *size).iter().map(Vec::len))
+        };
+        assert_eq!(lengths(&[Some(0); GROUP_FILES + 2]), [GROUP_FILES, 2]);
+        assert_eq!(lengths(&[Some(GROUP_BYTES / 4); 7]), [4, 3]);
+        let large = Some(SMALL_FILE_BYTES + 1);
+        assert_eq!(lengths(&[Some(1), large, None, Some(1)]), [1, 1, 2]);
+    }
+
+    #[tokio::test]
+    async fn files_that_groups_leave_are_transferred_alone_within_the_limit() {
+        let files = Vec::from_iter(0..1000_usize);
+        let (running, peak) = (Cell::new(0), Cell::new(0));
+        let alone = async |_| {
+            running.set(running.get() + 1);
+            peak.set(peak.get().max(running.get()));
+            yield_now().await;
+            running.set(running.get() - 1);
+            Err(anyhow!("disk full"))
+        };
+        let progress = Progress::new(String::new(), None, true);
+        let running = Batch::new(files.len(), &progress).run_grouped(
+            Concurrency { jobs: 3 },
+            &files,
+            |_| Some(1),
+            async |group| group.into_iter().filter(|it| **it % 50 == 0).collect(),
+            alone,
+        );
+        let error = running.await.unwrap_err();
+        assert_eq!(error.to_string(), "20 of 1000 files failed");
         assert_eq!(peak.get(), 3);
     }
 

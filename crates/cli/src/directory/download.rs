@@ -8,7 +8,7 @@ use futures_util::TryStreamExt;
 use infinicache_client::Client;
 
 use super::{
-    batch::{Batch, Concurrency, with_retries},
+    batch::{Batch, Concurrency, GROUP_BYTES, with_retries},
     files::Files,
     target::{SafePath, TargetDirectory},
 };
@@ -33,7 +33,7 @@ pub async fn run(
     quiet: bool,
 ) -> Result<()> {
     let size = files.values().flatten().sum();
-    let keys = Vec::from_iter(files.into_keys());
+    let keys = Vec::from_iter(files.keys().cloned());
     ensure!(!keys.is_empty(), ExitReason::NoSuchKey);
     let target = TargetDirectory::open(directory)?;
     let progress = Progress::new(format!("get {prefix}"), Some(size), quiet);
@@ -51,17 +51,55 @@ pub async fn run(
         transfer::receive(download, partial.file()?, escape(relative), &progress).await?;
         partial.complete()
     };
-    let downloads = keys.iter().map(async |key| {
+    let alone = async |key: &Bytes| {
         let what = || format!("cannot get {}", Key::from_bytes(&key[..]));
         with_retries(async || save(key).await)
             .await
             .with_context(what)
-    });
+    };
+    // A key that cannot become a file goes alone, which reports why.
+    let size = |key: &Bytes| {
+        let is_file = key.starts_with(prefix.as_ref()) && !is_parent(key, &keys);
+        if is_file { files[key] } else { None }
+    };
+    let together = async |group| save_group(client, prefix, group, &target, &progress).await;
     Batch::new(keys.len(), &progress)
-        .run(concurrency, downloads)
+        .run_grouped(concurrency, &keys, size, together, alone)
         .await?;
     progress.finish();
     Ok(())
+}
+
+/// Downloads small values together, and returns the `keys` that failed.
+async fn save_group<'k>(
+    client: &Client,
+    prefix: &Key,
+    keys: Vec<&'k Bytes>,
+    target: &TargetDirectory,
+    progress: &Progress,
+) -> Vec<&'k Bytes> {
+    let mut failed = Vec::new();
+    let mut received = Vec::with_capacity(keys.len());
+    let mut files = Vec::with_capacity(keys.len());
+    // The values may have grown since the listing.
+    let values = client.get_many_within(&keys, GROUP_BYTES).await;
+    for (key, value) in keys.into_iter().zip(values) {
+        match value {
+            Ok(value) => {
+                received.push((key, value.len()));
+                files.push((key.slice(prefix.as_ref().len()..), value));
+            }
+            Err(_) => failed.push(key),
+        }
+    }
+    for ((key, length), is_written) in received.into_iter().zip(target.write_all(files).await) {
+        if is_written {
+            progress.advance(length);
+        } else {
+            failed.push(key);
+        }
+    }
+    failed
 }
 
 /// Returns whether one of the `sorted` keys starts with `key` and a slash.

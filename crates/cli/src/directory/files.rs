@@ -31,11 +31,17 @@ pub type Files = BTreeMap<Bytes, Option<u64>>;
 ///
 /// If some of them cannot be listed: the rest would look complete.
 pub async fn list(servers: &Servers, client: &Client, prefix: &[u8]) -> Result<Files> {
-    let mut keys = listing::sorted_keys(client, prefix).await?;
     let proxies = servers.proxies().await?;
     let origins = Origins::load(servers, &proxies).await?;
-    keys.retain(|key| origins.policy_of(key).1 == Source::Cache);
-    let mut files = look_up_values(&proxies, &keys).await?;
+    let is_own = |key: &Bytes| origins.policy_of(key).1 == Source::Cache;
+    let mut files = if let Some(files) = list_values(&proxies, &origins, prefix).await? {
+        files
+    } else {
+        let mut keys = listing::sorted_keys(client, prefix).await?;
+        keys.retain(is_own);
+        look_up_values(&proxies, &keys).await?
+    };
+    files.retain(|key, _| is_own(key));
     for part in origins.within(prefix) {
         let what = || format!("cannot list the origin of {}", Key::from_bytes(part));
         let leader = proxies.owner(part);
@@ -81,6 +87,43 @@ pub async fn list_origin(
         request.after = page.next;
         if request.after.is_none() {
             return Ok(files);
+        }
+    }
+}
+
+/// Returns the cached values under `prefix` from the ordered index, or `None` if each must be looked up.
+async fn list_values(
+    proxies: &ProxySet,
+    origins: &Origins,
+    prefix: &[u8],
+) -> Result<Option<Files>> {
+    // Only a lookup reveals an origin that is not among the policies, which are those of the first cache.
+    let ([leader], true) = (proxies.all(), origins.is_known()) else {
+        return Ok(None);
+    };
+    // A leader keeps indexing what was listed, which could otherwise be all its keys.
+    if !prefix.contains(&b'/') {
+        return Ok(None);
+    }
+    let mut request = ListRequest {
+        prefix: Bytes::copy_from_slice(prefix),
+        ..ListRequest::default()
+    };
+    let mut files = Files::new();
+    loop {
+        let list = async || match leader.list_cached_keys(&request).await {
+            Ok(page) => Ok(Some(page)),
+            // The leader is too old, or the user may not read all keys.
+            Err(Error::Refused(_)) => Ok(None),
+            Err(error) => Err(error.into()),
+        };
+        let Some(page) = with_retries(list).await? else {
+            return Ok(None);
+        };
+        files.extend(page.entries.into_iter().map(|it| (it.key, Some(it.size))));
+        request.after = page.next;
+        if request.after.is_none() {
+            return Ok(Some(files));
         }
     }
 }

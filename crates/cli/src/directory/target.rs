@@ -6,16 +6,19 @@
 
 use std::{
     fs::{self, File},
-    io,
+    io::{self, Write},
     os::{fd::OwnedFd, unix::fs::fchown},
     path::Path,
+    sync::{Arc, Mutex},
 };
 
 use anyhow::{Context, Result, bail, ensure};
+use bytes::Bytes;
 use rustix::{
     fs::{AtFlags, FileType, Mode, OFlags, fchmod, mkdirat, openat, renameat, statat, unlinkat},
     io::Errno,
 };
+use tokio::task;
 
 use crate::{destination::temporary_name, key::escape};
 
@@ -39,11 +42,19 @@ impl<'a> SafePath<'a> {
         );
         Ok(Self(path))
     }
+
+    /// Returns the path of the parent, which is empty at the top, and the name of the file.
+    fn split(self) -> (&'a [u8], &'a [u8]) {
+        match self.0.iter().rposition(|byte| *byte == b'/') {
+            Some(slash) => (&self.0[..slash], &self.0[slash + 1..]),
+            None => (&[], self.0),
+        }
+    }
 }
 
 /// An open directory.
-#[derive(Debug)]
-pub struct TargetDirectory(OwnedFd);
+#[derive(Clone, Debug)]
+pub struct TargetDirectory(Arc<OwnedFd>);
 
 impl TargetDirectory {
     /// Opens the directory at `path`, creating it and its parents if necessary. `path` comes from
@@ -55,7 +66,7 @@ impl TargetDirectory {
     pub fn open(path: &Path) -> Result<Self> {
         let opened = fs::create_dir_all(path).and_then(|()| File::open(path));
         let failed = || format!("cannot create the directory {}", path.display());
-        Ok(Self(opened.with_context(failed)?.into()))
+        Ok(Self(Arc::new(opened.with_context(failed)?.into())))
     }
 
     /// Starts writing the file at `path`, creating its parent directories.
@@ -64,14 +75,71 @@ impl TargetDirectory {
     ///
     /// If a parent is a file or a symbolic link, or `path` is a directory or a special file.
     pub fn create(&self, path: SafePath<'_>) -> Result<PartialFile> {
-        let mut names = path.0.split(|byte| *byte == b'/');
-        let name = names.next_back().expect("split yields at least one item");
-        let mut parent = self.0.try_clone()?;
-        for name in names {
-            parent = enter(&parent, name)?;
-        }
+        let (directory, name) = path.split();
         let failed = || format!("cannot write to {}", escape(path.0));
-        PartialFile::create(parent, name).with_context(failed)
+        PartialFile::create(self.descend(directory)?, name).with_context(failed)
+    }
+
+    /// Writes `files`, each a relative path and its contents, on another thread. Returns which were written.
+    ///
+    /// # Cancellation
+    ///
+    /// Dropping this future blocks until a write that has begun is over, so that no temporary file is left.
+    pub async fn write_all(&self, files: Vec<(Bytes, Bytes)>) -> Vec<bool> {
+        let count = files.len();
+        let pending = PendingFiles(Arc::new(Mutex::new(files)));
+        let files = pending.0.clone();
+        let target = self.clone();
+        let writing = task::spawn_blocking(move || {
+            let files = files.lock().ok()?;
+            let mut last = (&b""[..], target.0.clone());
+            let results = files
+                .iter()
+                .map(|(path, contents)| target.write(path, contents, &mut last));
+            Some(results.map(|result| result.is_ok()).collect())
+        });
+        let written = writing.await.ok().flatten();
+        written.unwrap_or_else(|| vec![false; count])
+    }
+
+    /// Writes one file. `last` is the path and the handle of the previous file's parent.
+    fn write<'a>(
+        &self,
+        path: &'a [u8],
+        contents: &[u8],
+        last: &mut (&'a [u8], Arc<OwnedFd>),
+    ) -> Result<()> {
+        let (directory, name) = SafePath::new(path)?.split();
+        let (last_directory, parent) = last;
+        if directory != *last_directory {
+            *parent = self.descend(directory)?;
+            *last_directory = directory;
+        }
+        let mut partial = PartialFile::create(parent.clone(), name)?;
+        partial.file.write_all(contents)?;
+        partial.complete()
+    }
+
+    /// Opens the parent of a [`SafePath`], creating it if necessary.
+    fn descend(&self, directory: &[u8]) -> Result<Arc<OwnedFd>> {
+        let mut parent = self.0.clone();
+        if !directory.is_empty() {
+            for name in directory.split(|byte| *byte == b'/') {
+                parent = Arc::new(enter(&parent, name)?);
+            }
+        }
+        Ok(parent)
+    }
+}
+
+/// Files for a thread that holds the lock while it writes them. Dropping this waits for it, or leaves it nothing.
+struct PendingFiles(Arc<Mutex<Vec<(Bytes, Bytes)>>>);
+
+impl Drop for PendingFiles {
+    fn drop(&mut self) {
+        if let Ok(mut files) = self.0.lock() {
+            files.clear();
+        }
     }
 }
 
@@ -96,13 +164,13 @@ fn enter(parent: &OwnedFd, name: &[u8]) -> Result<OwnedFd> {
 #[derive(Debug)]
 pub struct PartialFile {
     file: File,
-    parent: OwnedFd,
+    parent: Arc<OwnedFd>,
     name: Vec<u8>,
     temporary: Option<String>,
 }
 
 impl PartialFile {
-    fn create(parent: OwnedFd, name: &[u8]) -> Result<Self> {
+    fn create(parent: Arc<OwnedFd>, name: &[u8]) -> Result<Self> {
         let replaced = match statat(&parent, name, AtFlags::SYMLINK_NOFOLLOW) {
             Ok(old) => match FileType::from_raw_mode(old.st_mode) {
                 FileType::RegularFile => Some(old),
@@ -170,7 +238,7 @@ impl Drop for PartialFile {
 
 #[cfg(test)]
 mod tests {
-    use std::{io::Write, os::unix::fs::PermissionsExt};
+    use std::os::unix::fs::PermissionsExt;
 
     use super::*;
 

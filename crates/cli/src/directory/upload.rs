@@ -3,6 +3,8 @@
 use std::{cell::Cell, mem, os::unix::ffi::OsStrExt, time::Instant};
 
 use anyhow::{Context, Result};
+use bytes::Bytes;
+use tokio::task;
 
 use super::{
     batch::{Batch, Concurrency, with_retries},
@@ -12,7 +14,7 @@ use crate::{
     exit::{self, ExitReason},
     human,
     key::Key,
-    pipe::FileSnapshot,
+    pipe::{self, FileSnapshot},
     progress::Progress,
     store::{Store, Upload, UploadOptions},
 };
@@ -64,13 +66,19 @@ impl DirectoryUpload<'_> {
             mem::take(&mut errors)
                 .iter()
                 .for_each(|error| batch.fail(error));
-            let uploads = files.into_iter().map(async |file| {
+            let alone = async |file: &SourceFile| {
                 let stored = with_retries(async || self.store(store, file, &progress).await).await;
                 let stored = stored.with_context(|| format!("cannot put {}", self.key(file)))?;
                 skipped.set(skipped.get() + usize::from(!stored));
                 Ok(())
-            });
-            batch.run(self.concurrency, uploads).await?;
+            };
+            // Each object has its own condition for `--xx`, and later stages are flushed in order.
+            let may_group = stage == 0 && !(self.options.xx && matches!(store, Store::Buckets(_)));
+            let size = |file: &SourceFile| may_group.then_some(file.size);
+            let together = async |group| self.store_group(store, group, &progress, &skipped).await;
+            batch
+                .run_grouped(self.concurrency, files, size, together, alone)
+                .await?;
         }
         progress.set_files(files.len(), files.len());
 
@@ -98,6 +106,74 @@ impl DirectoryUpload<'_> {
         }
         progress.finish();
         Ok(())
+    }
+
+    /// Uploads small files together, and returns those that are neither stored nor `skipped`.
+    async fn store_group<'f>(
+        &self,
+        store: Store<'_>,
+        mut files: Vec<&'f SourceFile>,
+        progress: &Progress,
+        skipped: &Cell<usize>,
+    ) -> Vec<&'f SourceFile> {
+        let UploadOptions { nx, xx, .. } = self.options;
+        let skip = |file: &SourceFile| {
+            progress.exclude(file.size);
+            skipped.set(skipped.get() + 1);
+        };
+        let mut failed = Vec::new();
+        if nx || xx {
+            let keys = Vec::from_iter(files.iter().map(|file| self.key(file)));
+            for (file, exists) in mem::take(&mut files)
+                .into_iter()
+                .zip(store.exists_many(&keys).await)
+            {
+                match exists {
+                    Some(exists) if exists == nx => skip(file),
+                    Some(_) => files.push(file),
+                    None => failed.push(file),
+                }
+            }
+        }
+        let mut sent = Vec::with_capacity(files.len());
+        let mut entries = Vec::with_capacity(files.len());
+        for (&file, contents) in files.iter().zip(self.read(&files).await) {
+            match contents {
+                Some(contents) => {
+                    sent.push(file);
+                    entries.push((self.key(file), contents));
+                }
+                None => failed.push(file),
+            }
+        }
+        for (file, stored) in sent
+            .into_iter()
+            .zip(store.send_many(entries, self.options).await)
+        {
+            match stored {
+                Some(true) => progress.advance(file.size as usize),
+                Some(false) => skip(file),
+                None => failed.push(file),
+            }
+        }
+        failed
+    }
+
+    /// Returns the contents of each of `files`, or `None` if it is unreadable, is changing or has grown.
+    async fn read(&self, files: &[&SourceFile]) -> Vec<Option<Bytes>> {
+        let root = &self.tree.root;
+        let paths = Vec::from_iter(
+            files
+                .iter()
+                .map(|file| (root.join(&file.relative), file.size)),
+        );
+        let reading = task::spawn_blocking(move || {
+            let contents = paths
+                .iter()
+                .map(|(path, size)| pipe::read_whole(&source::open(path).ok()?, *size));
+            contents.collect()
+        });
+        reading.await.unwrap_or_else(|_| vec![None; files.len()])
     }
 
     /// Uploads one file. Returns `false` if its condition did not hold.

@@ -9,6 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use infinicache_client::{Client, ErrorKind};
 use redis::{AsyncTypedCommands, InfoDict};
 use rustix::{
     fs::{CWD, FileType, Mode, mknodat},
@@ -67,6 +68,67 @@ async fn directory_round_trips() {
     assert!(!cache.directory.join("unused").exists());
     cache.fails("get -r model", 2).await;
     cache.fails("put -r model single", 1).await;
+}
+
+#[tokio::test]
+async fn many_files_of_mixed_sizes_round_trip() {
+    let cache = Cache::new("directory-mixed").await;
+    for number in 0..300 {
+        let length = match number % 100 {
+            7 => 1 << 20,
+            8 => (1 << 20) + 1,
+            rest => rest * 300 + number / 100,
+        };
+        cache.write(&format!("tree/{}/{number}", number % 3), &value(length));
+    }
+    cache.write("tree/top", b"top");
+    cache.write("copy/0/3", b"replaced");
+    cache.succeeds("put t tree").await;
+    cache.succeeds("get -r t copy").await;
+    let tree = contents(&cache.directory.join("tree"));
+    assert!(contents(&cache.directory.join("copy")) == tree);
+}
+
+#[tokio::test]
+async fn unreadable_file_among_many_fails_alone() {
+    let cache = Cache::new("directory-unreadable").await;
+    for number in 0..20 {
+        cache.write(&format!("tree/{number}"), b"small");
+    }
+    // A regular file that even root cannot read, because nothing is mapped at address 0.
+    symlink("/proc/self/mem", cache.directory.join("tree/10-bad")).unwrap();
+    let stderr = cache.fails("put t tree", 1).await;
+    assert!(stderr.contains("cannot put \"t/10-bad\""), "{stderr}");
+    assert!(stderr.contains("1 of 21 files failed"), "{stderr}");
+    assert_eq!(cache.keys("ls").await.len(), 20);
+}
+
+#[tokio::test]
+async fn conditions_apply_to_each_small_file() {
+    let cache = Cache::new("directory-conditions").await;
+    for name in ["a", "b", "c"] {
+        cache.write(&format!("tree/{name}"), b"new");
+    }
+    cache.set(&[("nx/b", "old"), ("xx/b", "old")]).await;
+    let stderr = cache.fails("put nx tree --nx", 0).await;
+    assert!(stderr.contains("skipped 1 file because"), "{stderr}");
+    let stderr = cache.fails("put xx tree --xx", 0).await;
+    assert!(stderr.contains("skipped 2 files because"), "{stderr}");
+    assert_eq!(cache.keys("ls").await, ["nx/a", "nx/b", "nx/c", "xx/b"]);
+    for (key, expected) in [("nx/b", "old"), ("nx/c", "new"), ("xx/b", "new")] {
+        assert_eq!(cache.text(&format!("get {key}")).await, expected);
+    }
+}
+
+#[tokio::test]
+async fn limited_batch_refuses_values_that_do_not_fit() {
+    let cache = Cache::new("directory-limit").await;
+    cache.set(&[("a", "123"), ("b", "4567"), ("c", "89")]).await;
+    let client = Client::connect([&cache.server]).await.unwrap();
+    let values = client.get_many_within(["a", "b", "c"], 5).await;
+    assert_eq!(values[0].as_ref().unwrap(), "123");
+    assert_eq!(values[1].as_ref().unwrap_err().kind(), ErrorKind::NoRoom);
+    assert_eq!(values[2].as_ref().unwrap(), "89");
 }
 
 #[tokio::test]
@@ -146,9 +208,18 @@ async fn get_never_writes_outside_the_target() {
 
 #[tokio::test]
 async fn ctrl_c_leaves_no_partial_files() {
-    let cache = Cache::new("directory-ctrl-c").await;
-    let value = vec![7; 4_000_000];
-    for number in 0..6 {
+    interrupt_download("directory-ctrl-c", 6, 4_000_000).await;
+}
+
+#[tokio::test]
+async fn ctrl_c_leaves_no_partial_small_files() {
+    interrupt_download("directory-ctrl-c-small", 600, 10_000).await;
+}
+
+async fn interrupt_download(name: &str, files: usize, length: usize) {
+    let cache = Cache::new(name).await;
+    let value = vec![7; length];
+    for number in 0..files {
         cache.write(&format!("tree/{number}"), &value);
     }
     cache.succeeds("put t tree").await;
@@ -175,13 +246,13 @@ async fn ctrl_c_leaves_no_partial_files() {
 #[tokio::test]
 async fn put_continues_after_the_proxy_is_killed() {
     let cache = Cache::new("directory-restart").await;
-    for number in 0..400 {
+    for number in 0..1000 {
         cache.write(&format!("tree/{number}"), b"small");
     }
     let mut redis = cache.redis(0).await;
     let info: InfoDict = redis::cmd("INFO").query_async(&mut redis).await.unwrap();
 
-    let put = cache.command("put t tree").spawn().unwrap();
+    let put = cache.command("put t tree --jobs 2").spawn().unwrap();
     let deadline = Instant::now() + DEADLINE;
     while !redis.exists("t/0").await.unwrap() {
         assert!(Instant::now() < deadline, "the upload did not start");
@@ -194,7 +265,7 @@ async fn put_continues_after_the_proxy_is_killed() {
         assert!(Instant::now() < deadline, "the proxy did not restart");
         time::sleep(Duration::from_millis(50)).await;
     }
-    assert_eq!(cache.keys("ls").await.len(), 400);
+    assert_eq!(cache.keys("ls").await.len(), 1000);
 }
 
 #[tokio::test]
