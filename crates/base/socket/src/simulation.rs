@@ -6,12 +6,14 @@
 //! - `latency`: the latency distribution;
 //! - [`links`]: limited rates and a fixed delay instead, for measurements;
 //! - `pipe`: the in-flight data of one connection;
-//! - `stream`: the two ends of a connection, as sockets.
+//! - `stream`: the two ends of a connection, as sockets;
+//! - [`tap`]: shows all writes to a test.
 
 mod latency;
 pub mod links;
 mod pipe;
 mod stream;
+pub mod tap;
 
 use std::{
     cell::RefCell,
@@ -59,7 +61,7 @@ struct Network {
 impl Network {
     fn port(&mut self, address: IpAddr) -> u16 {
         let port = self.ports.entry(address).or_insert(EPHEMERAL);
-        *port += 1;
+        *port = port.checked_add(1).unwrap_or(EPHEMERAL);
         *port
     }
 
@@ -83,6 +85,7 @@ impl Network {
 pub fn begin(is_slow: bool) {
     latency::set_slow(is_slow);
     links::stop();
+    tap::stop();
     NETWORK.set(Network::default());
 }
 

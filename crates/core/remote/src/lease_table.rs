@@ -290,6 +290,28 @@ mod tests {
     }
 
     #[test]
+    fn full_table_wants_grants_only_for_its_own_keys() {
+        let mut table = LeaseTable::default();
+        let now = clock::now();
+        let reply = reply(1, 0, &[]);
+        table.renewed(&reply, now);
+        let key = |scope| (LeaseScope::Clients(scope), Bytes::from("k"));
+        let grant = Grant {
+            session: reply.session,
+            sequence: 0,
+            key: 8,
+            valid_ms: 2000,
+            scope: Some(0),
+        };
+        table.insert(&key(0), &grant, now, (), MAX_BYTES - MIN_FREE_BYTES - 1);
+        assert!(table.wants_grant(&key(1)));
+        insert(&mut table, &reply, 1, now);
+        assert!(table.wants_grant(&key(1)) && !table.wants_grant(&key(2)));
+        table.remove(&key(1));
+        assert!(table.wants_grant(&key(2)));
+    }
+
+    #[test]
     fn revocation_ends_all_scopes_and_the_grants_that_it_has_overtaken() {
         let first = reply(1, 0, &[]);
         let now = clock::now();

@@ -8,6 +8,7 @@ mod fronts;
 mod harness;
 mod hidden;
 mod limits;
+mod native_pipelines;
 mod page;
 mod pipelines;
 mod push;

@@ -41,6 +41,9 @@ const CLIENT_TIMEOUT: Duration = Duration::from_secs(15);
 /// The TTL that stands in for no expiry, in milliseconds: a hundred years.
 const NEVER: u64 = 3_200_000_000_000;
 
+/// The key that a batch writes beside the checked one.
+const NEIGHBOR: &str = "neighbor";
+
 /// The protocol that a client uses.
 enum Transport {
     Redis(Redis),
@@ -395,7 +398,12 @@ async fn over_library(
             let put = if chance(70) {
                 library.put_with(&key, bytes_of(value), options).await
             } else {
-                let batch = [(&key, bytes_of(value))];
+                let mut batch = vec![(key.as_str(), bytes_of(value))];
+                if world.directed.is_none() {
+                    // A second write makes the leader run their commands concurrently.
+                    world.add_other_key(NEIGHBOR);
+                    batch.push((NEIGHBOR, NEIGHBOR.into()));
+                }
                 library.put_many_with(batch, options).await.remove(0)
             };
             put.map(|_| true)

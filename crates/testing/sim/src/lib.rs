@@ -21,6 +21,7 @@
 //! - `successor` checks what a new leader would recover at any moment.
 //! - `audit` checks at the end that all values are complete and no chunks have leaked.
 //! - `log` captures and interprets the programs' log events.
+//! - `shortcuts` recognizes the requests that save round trips, which no reply reveals.
 #![forbid(unsafe_code)]
 
 mod attributes;
@@ -45,6 +46,7 @@ mod s3;
 mod saves;
 pub mod scale;
 mod scenario;
+mod shortcuts;
 mod successor;
 mod swarm;
 mod values;
@@ -88,7 +90,7 @@ pub struct Outcome {
     pub unsafe_view_changes: u64,
     /// Number of violations ignored because an unsafe view change voids the guarantees.
     pub excused: u64,
-    /// Number of successful S3 and page requests of each kind.
+    /// Number of successful S3 and page requests, and of shortcuts, of each kind.
     pub served: BTreeMap<&'static str, u64>,
     /// Number of times each fail point was reached.
     pub reached: BTreeMap<&'static str, u64>,

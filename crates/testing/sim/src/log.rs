@@ -1,8 +1,9 @@
 //! Captures the programs' log events, and derives from them which values may have disappeared.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fmt::{self, Write},
+    net::SocketAddr,
     sync::{
         Arc, Mutex, MutexGuard,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -19,6 +20,7 @@ use tracing::{
 use crate::{
     history::{History, Millis, key_of, now},
     scenario::{Faults, Scenario},
+    shortcuts::{self, Shortcut},
 };
 
 /// A log event that decides which unflushed writes must still reach the origin.
@@ -50,6 +52,8 @@ struct Inner {
     memberless: Mutex<BTreeSet<u32>>,
     /// Proxies that have replayed the backing store's log.
     log_readers: Mutex<BTreeSet<u32>>,
+    /// The writes for which a client has presented a ticket, each with the kind that it counts as.
+    ticketed: Mutex<BTreeMap<String, &'static str>>,
 }
 
 impl Log {
@@ -67,6 +71,7 @@ impl Log {
             fenced: Mutex::default(),
             log_readers: Mutex::default(),
             memberless: Mutex::default(),
+            ticketed: Mutex::default(),
         }))
     }
 
@@ -106,6 +111,21 @@ impl Log {
         self.0.memberless.lock().expect("lock is not poisoned")
     }
 
+    fn ticketed(&self) -> MutexGuard<'_, BTreeMap<String, &'static str>> {
+        self.0.ticketed.lock().expect("lock is not poisoned")
+    }
+
+    /// Counts the shortcut in a write on the network, if any. A ticket counts once its value is stored.
+    pub(crate) fn record_write(&self, receiver: SocketAddr, bytes: &[u8]) {
+        match shortcuts::recognize(receiver, bytes) {
+            Some(Shortcut::Ticket { kind, write }) => {
+                _ = self.ticketed().entry(write).or_insert(kind);
+            }
+            Some(Shortcut::Pipeline(kind)) => *self.history().served.entry(kind).or_default() += 1,
+            None => {}
+        }
+    }
+
     /// Records what an event means for clients. Events are identified by their `event` field.
     fn interpret(&self, line: &Line) {
         let mut history = self.history();
@@ -123,6 +143,9 @@ impl Log {
                 }
             }
             "value_stored" => {
+                if let Some(kind) = self.ticketed().remove(line.field("write")) {
+                    *history.served.entry(kind).or_default() += 1;
+                }
                 let members = line.field("members").trim_matches(['[', ']']);
                 let members: Vec<&str> = members.split(", ").collect();
                 let distinct: BTreeSet<&str> = members.iter().copied().collect();

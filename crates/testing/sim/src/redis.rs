@@ -1,4 +1,4 @@
-//! A Redis client: one connection, one command at a time.
+//! A Redis client: one connection, without retries.
 
 use std::{io, net::SocketAddr};
 
@@ -29,9 +29,21 @@ impl Redis {
 
     /// Sends a command and waits for its reply.
     pub(crate) async fn ask(&mut self, words: &[&[u8]]) -> io::Result<BytesFrame> {
-        let mut command = BytesMut::new();
-        request::encode(&mut command, words);
-        self.stream.write_all(&command).await?;
+        self.send(&[words]).await?;
+        self.reply().await
+    }
+
+    /// Sends `commands` in one write.
+    pub(crate) async fn send(&mut self, commands: &[&[&[u8]]]) -> io::Result<()> {
+        let mut bytes = BytesMut::new();
+        for words in commands {
+            request::encode(&mut bytes, words);
+        }
+        self.stream.write_all(&bytes).await
+    }
+
+    /// Waits for the next reply.
+    pub(crate) async fn reply(&mut self) -> io::Result<BytesFrame> {
         loop {
             if let Some(reply) =
                 reply::take(&mut self.received, MAX_REPLY_BYTES).map_err(io::Error::other)?

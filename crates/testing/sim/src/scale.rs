@@ -12,6 +12,8 @@
 //! - `replay`: measures the pods that a trace of loads keeps running.
 
 mod cluster;
+#[cfg(test)]
+mod exchanges;
 mod model;
 mod origin;
 mod pods;
@@ -20,6 +22,10 @@ mod ramp;
 mod readers;
 mod replay;
 mod role;
+#[cfg(test)]
+mod tapped;
+#[cfg(test)]
+mod tickets;
 mod transfers;
 mod work;
 

@@ -11,6 +11,7 @@ use std::{
 
 use infinicache_host::simulation::Process;
 use infinicache_node::LocalLink;
+use infinicache_socket::simulation::tap;
 use infinicache_wire::{LinkEncryption, Version};
 use tokio_util::sync::CancellationToken;
 
@@ -96,7 +97,7 @@ pub(crate) struct WorldState {
     pub(crate) survives_host: bool,
     /// Current partitions, as (proxy ID, node index).
     pub(crate) cuts: Vec<(u32, usize)>,
-    /// Temporary keys that were the source of a rename or copy.
+    /// Keys outside the checked history, such as the source of a rename or copy.
     pub(crate) other_keys: Vec<String>,
     /// The keys whose extents the audit has merged.
     pub(crate) merged_keys: BTreeSet<String>,
@@ -140,6 +141,8 @@ impl World {
     pub(crate) fn new(scenario: &Scenario, swarm: Swarm, log: Log) -> Arc<Self> {
         let faults = scenario.faults;
         infinicache_socket::simulation::begin(faults == Faults::Often && chance(33));
+        let observer = log.clone();
+        tap::start(move |_, receiver, bytes| observer.record_write(receiver, bytes));
         let state = WorldState {
             current: vec![None; swarm.names],
             survives_host: scenario.survives_host,
@@ -188,6 +191,14 @@ impl World {
             format!("{BUCKET}/{}", name(key))
         } else {
             name(key)
+        }
+    }
+
+    /// Makes the audit count the chunks of `key`, which is outside the checked history.
+    pub(crate) fn add_other_key(&self, key: &str) {
+        let keys = &mut self.state().other_keys;
+        if !keys.iter().any(|other| other == key) {
+            keys.push(key.into());
         }
     }
 

@@ -147,6 +147,21 @@ fn consistent_beyond_the_fault_tolerance() {
     check_random(Faults::Beyond);
 }
 
+#[test]
+fn library_uses_tickets_and_batches_under_faults() {
+    let scenario = Scenario::random(Faults::Often);
+    let mut sum = Outcome::default();
+    let mut offsets = 0..REPLICA_SEEDS.full;
+    for kind in ["ticket", "batch"] {
+        while !sum.served.contains_key(kind) {
+            let offset = offsets
+                .next()
+                .unwrap_or_else(|| panic!("no {kind}: {sum:?}"));
+            sum.count(&search_from(first_seed() + offset, 1, &scenario));
+        }
+    }
+}
+
 /// Runs a scenario under each fault severity. `is_busy` checks that the seeds made enough progress.
 fn check_all_severities(
     world: impl Fn(Scenario) -> Scenario,
@@ -227,7 +242,8 @@ fn attributes_move_with_their_bytes() {
 }
 
 /// Runs scenarios with a gateway, and checks that every kind of request has succeeded in some.
-fn check_gateway(replicas: &[usize], world: impl Fn(Scenario) -> Scenario) {
+/// Returns the summed counters.
+fn check_gateway(replicas: &[usize], world: impl Fn(Scenario) -> Scenario) -> Outcome {
     let (count, mut sum) = (GATEWAY_SEEDS.count(), Outcome::default());
     for faults in [Faults::Within, Faults::Often, Faults::Beyond] {
         if chosen_faults().is_none_or(|chosen| chosen == faults) {
@@ -242,11 +258,18 @@ fn check_gateway(replicas: &[usize], world: impl Fn(Scenario) -> Scenario) {
         count < GATEWAY_SEEDS.full || REQUEST_KINDS.into_iter().all(is_served),
         "{sum:?}"
     );
+    sum
 }
 
 #[test]
 fn s3_and_mirrors_are_consistent() {
-    check_gateway(&[1, 2], |it| it);
+    let sum = check_gateway(&[1, 2], |it| it);
+    for kind in ["bucket ticket", "lease of listed keys"] {
+        assert!(
+            GATEWAY_SEEDS.count() < GATEWAY_SEEDS.full || sum.served.contains_key(kind),
+            "no {kind}: {sum:?}"
+        );
+    }
 }
 
 #[test]

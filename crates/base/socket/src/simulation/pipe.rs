@@ -15,6 +15,7 @@ use infinicache_host::{blank, clock};
 use super::{
     latency::latency,
     links::{self, FlowId},
+    tap,
 };
 
 /// Maximum bytes in flight or unread in each direction.
@@ -331,11 +332,20 @@ impl Pipe {
             && !way.is_closed
         {
             let before = way.bytes;
+            let mut copy = tap::is_on().then(Vec::new);
             while bytes.has_remaining() && way.bytes < LIMITED_WINDOW {
                 let sent = transit.send(bytes.chunk());
+                if let Some(copy) = &mut copy {
+                    copy.extend_from_slice(&bytes.chunk()[..sent]);
+                }
                 bytes.advance(sent);
                 way.bytes += sent;
             }
+            tap::show(
+                self.ends[end],
+                self.ends[1 - end],
+                &copy.unwrap_or_default(),
+            );
             return Ok(way.bytes - before);
         }
         let arrival = way.arrival();
@@ -346,7 +356,9 @@ impl Pipe {
             return Ok(sent);
         }
         let sent = bytes.remaining().min(SEGMENT).min(WINDOW - way.bytes);
-        way.segments.push_back((arrival, bytes.copy_to_bytes(sent)));
+        let segment = bytes.copy_to_bytes(sent);
+        tap::show(self.ends[end], self.ends[1 - end], &segment);
+        way.segments.push_back((arrival, segment));
         way.bytes += sent;
         way.wake_reader();
         Ok(sent)

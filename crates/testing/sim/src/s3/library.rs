@@ -2,13 +2,18 @@
 
 use std::{net::SocketAddr, time::Duration};
 
+use bytes::Bytes;
 use infinicache_client::{Bucket, BucketOptions, Error, ErrorKind, ObjectOptions};
 
 use crate::{
+    draw::chance,
     history::{BUCKET, Completion, name},
     values::{bytes_of, id_of},
     world::World,
 };
+
+/// The size up to which the library sends a value through the gateway.
+pub(super) const MAX_INLINE_BYTES: usize = 512 << 10;
 
 fn bucket(gateway: SocketAddr) -> Bucket {
     // A retry could apply a write twice, as with any S3 client.
@@ -44,10 +49,19 @@ pub(super) async fn put(
         Some(_) => ObjectOptions::default().if_absent(),
         None => ObjectOptions::default(),
     };
-    match bucket(gateway)
-        .put(&name(key), vec![bytes_of(id).into()], &options)
-        .await
-    {
+    let bucket = bucket(gateway);
+    let value = Bytes::from(bytes_of(id));
+    if world.directed.is_none() && value.len() > MAX_INLINE_BYTES && chance(70) {
+        // This write opens the links to the nodes, and brings a ticket for the next.
+        world.add_other_key(&format!("{BUCKET}/earlier"));
+        let earlier = bucket
+            .put("earlier", vec![value.clone()], &ObjectOptions::default())
+            .await;
+        if let Err(error) = earlier {
+            failed(&error)?;
+        }
+    }
+    match bucket.put(&name(key), vec![value], &options).await {
         Ok(etag) => {
             world.state().etags.record(key, id, &etag)?;
             world.count("library put");

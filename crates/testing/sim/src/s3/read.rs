@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use futures_util::future::join_all;
 use infinicache_host::simulation::range;
 
 use super::{
@@ -9,6 +10,7 @@ use super::{
     request::{Failure, Request},
 };
 use crate::{
+    draw::chance,
     history::{Completion, name},
     values::{bytes_of, id_of, id_of_start, length_of},
     world::World,
@@ -16,6 +18,9 @@ use crate::{
 
 /// Reads `key` in a random way. An error describes a violation.
 pub(super) async fn run(world: &World, gateway: SocketAddr, key: u8) -> Result<Completion, String> {
+    if world.directed.is_none() && world.has_replicas() && chance(10) {
+        read_listed(gateway).await;
+    }
     match range(0, 6) {
         0 => get(world, gateway, key).await,
         1 => library::get(world, gateway, key).await,
@@ -23,6 +28,26 @@ pub(super) async fn run(world: &World, gateway: SocketAddr, key: u8) -> Result<C
         4 => head(world, gateway, key).await,
         _ => list(world, gateway, key).await,
     }
+}
+
+/// Lists the keys, and reads the first so often that a follower leases the others in advance. The history checks
+/// the reads that then rely on those leases.
+async fn read_listed(gateway: SocketAddr) -> Option<()> {
+    let listing = Request::new("GET", "?list-type=2&prefix=k").send(gateway);
+    let keys = listing.await.ok()?.elements("Key");
+    let [first, _, ..] = &keys[..] else {
+        return None;
+    };
+    // In waves, because the first may have to start the follower's session.
+    for _ in 0..4 {
+        let read = |()| {
+            Request::new("GET", first)
+                .header("range", "bytes=0-7")
+                .send(gateway)
+        };
+        join_all([(); 4].map(read)).await;
+    }
+    Some(())
 }
 
 fn failed(failure: &Failure) -> Result<Completion, String> {

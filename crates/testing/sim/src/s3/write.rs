@@ -27,6 +27,10 @@ pub(super) async fn run(
     condition: Option<(&'static str, String)>,
 ) -> Result<Completion, String> {
     let (target, bytes) = (name(key), Bytes::from(bytes_of(id)));
+    // Few values are large enough for the library to send them to the nodes.
+    if world.directed.is_none() && bytes.len() > library::MAX_INLINE_BYTES && chance(40) {
+        return library::put(world, gateway, key, id, condition).await;
+    }
     // Only the last request can change the key.
     let (kind, last) = match range(0, 5) {
         0 | 1 => (

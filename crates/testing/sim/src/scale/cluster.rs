@@ -35,7 +35,10 @@ use crate::{
 };
 
 pub(super) const SECRET: &str = "the-secret-of-the-simulation";
-const DIRECT: u16 = 9001;
+pub(super) const DIRECT: u16 = 9001;
+
+/// The round trip between two hosts.
+pub(super) const ROUND_TRIP: Duration = Duration::from_micros(500);
 
 /// The number of proxies, as the operator's default.
 pub(super) const REPLICAS: usize = 2;
@@ -135,6 +138,7 @@ pub struct Cluster {
     pub(super) shape: Shape,
     pub(super) content: Content,
     pub(super) nodes: Vec<Process>,
+    pub(super) proxies: Vec<Process>,
     pub(super) pods: Option<Arc<Pods>>,
     pub(super) requested: Requested,
 }
@@ -143,7 +147,7 @@ impl Cluster {
     async fn start(shape: Shape) -> Self {
         network::begin(false);
         links::start(Links {
-            round_trip: Duration::from_micros(500),
+            round_trip: ROUND_TRIP,
             rates: rates(shape.host_link),
             frame_ports: vec![NODES, DIRECT],
         });
@@ -153,6 +157,9 @@ impl Cluster {
             content: Content::new(),
             nodes: (0..shape.nodes)
                 .map(|node| Role::Node.process(node))
+                .collect(),
+            proxies: (0..REPLICAS)
+                .map(|proxy| Role::Proxy.process(proxy))
                 .collect(),
             pods: shape.pod_times.map(|times| {
                 let configs = (0..shape.nodes).map(|node| shape.node_config(node));
@@ -241,7 +248,7 @@ impl Cluster {
                 options.proxy.min_nodes = Some(nodes);
             }
             let witness = witness.clone();
-            Role::Proxy.process(proxy).spawn(async {
+            self.proxies[proxy].spawn(async {
                 replica::run_with_witness(options, witness, Box::pin(pending()))
                     .await
                     .expect("a proxy failed");
