@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from typing import Any, TypeVar
 
-from ._base import BATCH_WINDOW, BaseClient, Data, several
+from ._base import BATCH_WINDOW, BaseClient, Data, groups, several
 from ._buffers import Memory
 from ._client import unless_missing
 from ._native import Completions, Operation
@@ -18,6 +18,7 @@ from ._types import ObjectInfo, Page, WriteOptions
 
 T = TypeVar("T")
 R = TypeVar("R")
+Item = TypeVar("Item")
 
 
 class _Waiters:
@@ -74,6 +75,22 @@ async def _run_batch(operations: Iterable[Operation[T]], finish: Callable[[Opera
             operation.cancel()
 
 
+async def _run_groups(
+    items: Iterable[Item],
+    together: Callable[[list[Item]], Operation[list[R]] | None],
+    alone: Callable[[Item], Operation[T]],
+    finish: Callable[[Operation[T]], R],
+) -> list[R]:
+    """Does what `_run_groups` does for the blocking client."""
+    results: list[R] = []
+    for group in groups(items):
+        if operation := together(group):
+            results += await _run(operation, Operation.wait)
+        else:
+            results += await _run_batch(map(alone, group), finish)
+    return results
+
+
 class AsyncClient(BaseClient):
     """A `Client` for asyncio, which works in any event loop. A cancelled call no longer writes to its buffers."""
 
@@ -83,7 +100,7 @@ class AsyncClient(BaseClient):
 
     async def get_many(self, paths: Iterable[str]) -> builtins.list[bytes | None]:
         """See `Client.get_many`."""
-        return await _run_batch(map(self._get, several(paths)), unless_missing)
+        return await _run_groups(several(paths), self._get_group, self._get, unless_missing)
 
     async def get_ranges(
         self, path: str, ranges: Iterable[tuple[int, int]], *, etag: str | None = None
@@ -99,7 +116,9 @@ class AsyncClient(BaseClient):
 
     async def read_many_into(self, buffers: Mapping[str, Memory]) -> builtins.list[int]:
         """See `Client.read_many_into`."""
-        return await _run_batch((self._read_into(*it) for it in buffers.items()), Operation.wait)
+        return await _run_groups(
+            buffers.items(), self._read_group_into, lambda it: self._read_into(*it), Operation.wait
+        )
 
     async def read_ranges_into(
         self, path: str, ranges: Iterable[tuple[int, Memory]], *, etag: str | None = None
@@ -125,7 +144,7 @@ class AsyncClient(BaseClient):
 
     async def put_many(self, objects: Mapping[str, Data]) -> builtins.list[str]:
         """See `Client.put_many`."""
-        return await _run_batch((self._put(*it) for it in objects.items()), Operation.wait)
+        return await _run_groups(objects.items(), self._put_group, lambda it: self._put(*it), Operation.wait)
 
     async def copy(self, source: str, destination: str) -> None:
         """See `Client.copy`."""
@@ -145,7 +164,7 @@ class AsyncClient(BaseClient):
 
     async def stat_many(self, paths: Iterable[str]) -> builtins.list[ObjectInfo | None]:
         """See `Client.stat_many`."""
-        return await _run_batch(map(self._stat, several(paths)), unless_missing)
+        return await _run_groups(several(paths), self._stat_group, self._stat, unless_missing)
 
     async def list(self, prefix: str) -> AsyncIterator[ObjectInfo]:
         """See `Client.list`."""

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import errno
+import itertools
 import os
-from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, TypeAlias
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any, TypeAlias, TypeVar
 
 from ._buffers import Memory, as_buffer
 from ._native import Connection, Operation, Reader
@@ -13,10 +14,15 @@ from ._settings import Sources, access_key, fallbacks, variable
 from ._types import ObjectInfo, Page, WriteOptions
 
 SCHEME = "infinicache://"
-# The number of concurrent requests of a batch.
+# The number of concurrent operations of a batch, if each object has its own.
 BATCH_WINDOW = 16
+# The number of objects in one operation. Its results are in memory twice while they become Python objects.
+GROUP_SIZE = 1024
+# A larger buffer gets its own operation, so that several cores share the copying.
+MAX_GROUPED_BUFFER = 1 << 20
 MAX_TIMEOUT = 86400
 
+T = TypeVar("T")
 Data: TypeAlias = "Memory | list[Memory] | tuple[Memory, ...]"
 
 
@@ -37,6 +43,13 @@ def several(paths: Iterable[str]) -> Iterable[str]:
     if isinstance(paths, str):
         raise TypeError("expected several paths, not a str")
     return paths
+
+
+def groups(items: Iterable[T]) -> Iterator[list[T]]:
+    """Splits a lazy iterable into the groups that can each be one operation."""
+    rest = iter(items)
+    while group := list(itertools.islice(rest, GROUP_SIZE)):
+        yield group
 
 
 def _offset(offset: int) -> int:
@@ -118,6 +131,28 @@ class BaseClient:
     def _put(self, path: str, data: Data, options: WriteOptions | None = None) -> Operation[str]:
         pieces = data if isinstance(data, list | tuple) else [data]
         return self._connection.put(strip_scheme(path), [as_buffer(it) for it in pieces], options or WriteOptions())
+
+    def _can_group(self, count: int) -> bool:
+        """Returns whether `count` objects can share one operation. If not, the following methods return None."""
+        return count > 1 and isinstance(self._connection, Connection)
+
+    def _stat_group(self, paths: list[str]) -> Operation[list[ObjectInfo | None]] | None:
+        return self._connection.stat_many([strip_scheme(it) for it in paths]) if self._can_group(len(paths)) else None
+
+    def _get_group(self, paths: list[str]) -> Operation[list[bytes | None]] | None:
+        return self._connection.get_many([strip_scheme(it) for it in paths]) if self._can_group(len(paths)) else None
+
+    def _read_group_into(self, objects: list[tuple[str, Memory]]) -> Operation[list[int]] | None:
+        buffers = [as_buffer(buffer) for _, buffer in objects]
+        if not self._can_group(len(objects)) or any(memoryview(it).nbytes > MAX_GROUPED_BUFFER for it in buffers):
+            return None
+        return self._connection.read_many_into([strip_scheme(path) for path, _ in objects], buffers)
+
+    def _put_group(self, objects: list[tuple[str, Data]]) -> Operation[list[str]] | None:
+        if not self._can_group(len(objects)) or any(isinstance(data, list | tuple) for _, data in objects):
+            return None
+        buffers = [as_buffer(data) for _, data in objects]
+        return self._connection.put_many([strip_scheme(path) for path, _ in objects], buffers)
 
     def _copy(self, source: str, destination: str) -> Operation[None]:
         return self._connection.copy(strip_scheme(source), strip_scheme(destination))

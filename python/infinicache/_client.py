@@ -9,13 +9,14 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TypeVar
 
-from ._base import BATCH_WINDOW, BaseClient, Data, several
+from ._base import BATCH_WINDOW, BaseClient, Data, groups, several
 from ._buffers import Memory
 from ._native import Operation
 from ._types import ObjectInfo, Page, WriteOptions
 
 T = TypeVar("T")
 R = TypeVar("R")
+Item = TypeVar("Item")
 
 
 def run_batch(
@@ -37,6 +38,20 @@ def run_batch(
     finally:
         for operation in running:
             operation.cancel()
+
+
+def _run_groups(
+    items: Iterable[Item],
+    together: Callable[[list[Item]], Operation[list[R]] | None],
+    alone: Callable[[Item], Operation[T]],
+    finish: Callable[[Operation[T]], R],
+) -> list[R]:
+    """Runs each group of items as one operation, or as one for each item if `together` returns None."""
+    results: list[R] = []
+    for group in groups(items):
+        operation = together(group)
+        results += operation.wait() if operation else run_batch(map(alone, group), finish)
+    return results
 
 
 def wait(operation: Operation[T]) -> T:
@@ -65,7 +80,7 @@ class Client(BaseClient):
 
     def get_many(self, paths: Iterable[str]) -> builtins.list[bytes | None]:
         """Returns the objects in order, with None for each that does not exist."""
-        return run_batch(map(self._get, several(paths)), unless_missing)
+        return _run_groups(several(paths), self._get_group, self._get, unless_missing)
 
     def get_ranges(
         self, path: str, ranges: Iterable[tuple[int, int]], *, etag: str | None = None
@@ -81,7 +96,7 @@ class Client(BaseClient):
 
     def read_many_into(self, buffers: Mapping[str, Memory]) -> builtins.list[int]:
         """Runs `read_into` concurrently for each path and its buffer. All objects must exist."""
-        return run_batch((self._read_into(*it) for it in buffers.items()), Operation.wait)
+        return _run_groups(buffers.items(), self._read_group_into, lambda it: self._read_into(*it), Operation.wait)
 
     def read_ranges_into(
         self, path: str, ranges: Iterable[tuple[int, Memory]], *, etag: str | None = None
@@ -112,7 +127,7 @@ class Client(BaseClient):
 
     def put_many(self, objects: Mapping[str, Data]) -> builtins.list[str]:
         """Stores objects concurrently, and returns their ETags. After an error, any of them may have been stored."""
-        return run_batch((self._put(*it) for it in objects.items()), Operation.wait)
+        return _run_groups(objects.items(), self._put_group, lambda it: self._put(*it), Operation.wait)
 
     def copy(self, source: str, destination: str) -> None:
         """Copies an object within the cache."""
@@ -132,7 +147,7 @@ class Client(BaseClient):
 
     def stat_many(self, paths: Iterable[str]) -> builtins.list[ObjectInfo | None]:
         """Returns the attributes of the objects in order, with None for each that does not exist."""
-        return run_batch(map(self._stat, several(paths)), unless_missing)
+        return _run_groups(several(paths), self._stat_group, self._stat, unless_missing)
 
     def list(self, prefix: str) -> Iterator[ObjectInfo]:
         """Yields the objects in `BUCKET` or `BUCKET/PREFIX`, sorted by key."""

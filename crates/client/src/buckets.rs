@@ -7,11 +7,13 @@
 //! - `read`: reads ranges of one version; `windows`: groups the ranges into requests;
 //! - `locations`: remembers where the ranges of a planned read are;
 //! - `writer`: splits an object into parts; `upload`: stores one object or part;
+//! - `batch`: transfers many objects at once;
 //! - `origin`: waits for the cache's transfers to and from an origin;
 //! - `inventory`: lists and frees what is cached;
 //! - `request`, `response` and `documents`: what is sent and received;
 //! - `gateways`: the connection pool; `endpoint`: its addresses; `retry`: when to send again.
 
+pub(crate) mod batch;
 mod documents;
 mod endpoint;
 mod gateways;

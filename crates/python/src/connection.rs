@@ -1,19 +1,21 @@
 //! Starts the library's requests as operations. A path is `BUCKET/KEY`.
 
-use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, iter, path::PathBuf, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use infinicache_client::{
-    Bucket, BucketClient, BucketOptions, ListOptions, ObjectOptions, ObjectReader, ObjectWriter,
+    Bucket, BucketClient, BucketOptions, ListOptions, ObjectInfo, ObjectOptions, ObjectReader,
+    ObjectWriter,
 };
 use parking_lot::Mutex;
 use pyo3::{exceptions::PyValueError, prelude::*};
 use tokio::time;
 
 use crate::{
+    many::{Objects, unless_missing},
     memory::Exports,
     operation::Operation,
-    outcome::{Failure, Output, describe},
+    outcome::{Failure, Outcome, Output, describe},
     runtime::{ProcessLocal, runtime},
     slow_path,
     source::{Source, SourceOptions},
@@ -105,10 +107,27 @@ impl Connection {
         }
         Ok((bucket, key))
     }
+
+    fn objects<T: Send>(
+        &self,
+        py: Python<'_>,
+        paths: Vec<String>,
+        items: impl IntoIterator<Item = T>,
+    ) -> PyResult<Objects<T>> {
+        Objects::new(self.client(py)?, paths, items).map_err(|path| invalid_path(&path))
+    }
 }
 
 fn invalid_path(path: &str) -> PyErr {
     PyValueError::new_err(format!("{path:?}: expected BUCKET/KEY"))
+}
+
+/// Returns the size of an object that was read into a buffer of `length` bytes, if it fits.
+fn size_within(info: &ObjectInfo, length: u64) -> Outcome {
+    match info.size {
+        size if size > length => Err(Failure::BufferTooShort { length, size }),
+        size => Ok(Output::Size(size)),
+    }
 }
 
 #[pymethods]
@@ -176,10 +195,7 @@ impl Connection {
             let mut ranges = destinations.ranges();
             let info = bucket.read_ranges_into(&key, None, &mut ranges).await?;
             slow_path::observe(&bucket);
-            match info.size {
-                size if size > length => Err(Failure::BufferTooShort { length, size }),
-                size => Ok(Output::Size(size)),
-            }
+            size_within(&info, length)
         })
     }
 
@@ -249,6 +265,83 @@ impl Connection {
             let _ = time::timeout(RELEASE_TIMEOUT, released.recv()).await;
             let etag = etag.map_err(|it| Failure::of_write(it, options.if_absent))?;
             Ok(Output::Text(etag))
+        })
+    }
+
+    fn stat_many(&self, py: Python<'_>, paths: Vec<String>) -> PyResult<Operation> {
+        let work = self
+            .objects(py, paths, iter::repeat(()))?
+            .run(|bucket, keys, _| {
+                Box::pin(async move { unless_missing(bucket.stat_many(&keys).await, Output::Info) })
+            });
+        Operation::start(py, "/", Exports::default(), work)
+    }
+
+    fn get_many(&self, py: Python<'_>, paths: Vec<String>) -> PyResult<Operation> {
+        let work = self
+            .objects(py, paths, iter::repeat(()))?
+            .run(|bucket, keys, _| {
+                Box::pin(
+                    async move { unless_missing(bucket.get_many(&keys).await, Output::Contents) },
+                )
+            });
+        Operation::start(py, "/", Exports::default(), work)
+    }
+
+    fn read_many_into(
+        &self,
+        py: Python<'_>,
+        paths: Vec<String>,
+        buffers: Vec<Bound<'_, PyAny>>,
+    ) -> PyResult<Operation> {
+        let mut exports = Exports::default();
+        let mut destinations = Vec::new();
+        for buffer in buffers {
+            destinations.push(exports.destinations(&[(0, buffer)])?);
+        }
+        let work = self
+            .objects(py, paths, destinations)?
+            .run(|bucket, keys, mut destinations| {
+                Box::pin(async move {
+                    let mut objects = Vec::new();
+                    for (key, destination) in keys.into_iter().zip(&mut destinations) {
+                        let (_, buffer) = destination.ranges().remove(0);
+                        objects.push((key, buffer));
+                    }
+                    let results = bucket.read_many_into(objects).await;
+                    let outcomes = results.into_iter().zip(&destinations);
+                    outcomes
+                        .map(|(info, destination)| size_within(&info?, destination.end()))
+                        .collect()
+                })
+            });
+        Operation::start(py, "/", exports, work)
+    }
+
+    fn put_many(
+        &self,
+        py: Python<'_>,
+        paths: Vec<String>,
+        buffers: Vec<Bound<'_, PyAny>>,
+    ) -> PyResult<Operation> {
+        let mut exports = Exports::default();
+        let (values, mut released) = exports.sources(&buffers)?;
+        let work = self
+            .objects(py, paths, values)?
+            .run(|bucket, keys, values| {
+                Box::pin(async move {
+                    let objects = keys.into_iter().zip(values).collect();
+                    let etags = bucket.put_many(objects, &ObjectOptions::default()).await;
+                    etags
+                        .into_iter()
+                        .map(|etag| Ok(Output::Text(etag?)))
+                        .collect()
+                })
+            });
+        Operation::start(py, "/", exports, async move {
+            let outcome = work.await;
+            let _ = time::timeout(RELEASE_TIMEOUT, released.recv()).await;
+            outcome
         })
     }
 

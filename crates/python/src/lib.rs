@@ -10,6 +10,7 @@
 //! - `operation`: a running request, which Python waits for or cancels;
 //! - `completions`: wakes an asyncio loop when operations end;
 //! - `source`: the operations of a directory; `files`: its files in memory;
+//! - `many`: the work of an operation on many objects;
 //! - `connection`: starts all other operations.
 
 #![cfg(feature = "extension")]
@@ -18,6 +19,7 @@ mod completions;
 mod connection;
 #[cfg(target_os = "linux")]
 mod files;
+mod many;
 mod memory;
 mod operation;
 mod outcome;

@@ -24,6 +24,8 @@ pub(crate) enum Output {
     Contents(Bytes),
     Info(ObjectInfo),
     Page(ObjectPage),
+    /// The path and outcome of each object. The first failure becomes the exception.
+    Many(Vec<(String, Outcome)>),
 }
 
 impl Output {
@@ -55,6 +57,13 @@ impl Output {
             Self::Names(names) => names.into_bound_py_any(py),
             Self::Contents(contents) => new_bytes(py, &contents),
             Self::Info(info) => class("ObjectInfo")?.call1(fields(info)),
+            Self::Many(outcomes) => {
+                let results = outcomes.into_iter().map(|(path, outcome)| match outcome {
+                    Ok(output) => output.into_python(py, &path),
+                    Err(failure) => Err(failure.into_python(&path)),
+                });
+                results.collect::<PyResult<Vec<_>>>()?.into_bound_py_any(py)
+            }
             Self::Page(page) => {
                 let info = class("ObjectInfo")?;
                 let objects = page.objects.into_iter().map(|it| info.call1(fields(it)));

@@ -1,5 +1,6 @@
 //! Tests the Rust library's buckets against boto3 and MinIO.
 
+mod batches;
 mod faults;
 mod rights;
 mod write_back;

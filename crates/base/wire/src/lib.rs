@@ -31,7 +31,7 @@
 //! - [`cache_report`]: the status report that a proxy serves to the operator;
 //! - [`front`]: the protocol between a front and the leader;
 //! - [`key_lease`]: how a front reads without asking the leader;
-//! - [`s3_direct`]: how an S3 client exchanges bytes with the nodes;
+//! - [`s3_direct`]: how an S3 client exchanges bytes with the nodes; [`s3_batch`]: many objects in one request;
 //! - [`ports`]: how a client finds the other ports of a server;
 //! - [`class`]: node classes;
 //! - [`LinkEncryption`]: whether links are encrypted;
@@ -68,6 +68,7 @@ pub mod pages;
 pub mod pins;
 pub mod ports;
 pub mod protocol;
+pub mod s3_batch;
 pub mod s3_direct;
 pub mod secret;
 pub mod ticket;

@@ -71,6 +71,8 @@ pub(super) struct Gateways {
     /// Held during an announcement, so that the cache gets the files of a model in order.
     pub(super) announcing: tokio::sync::Mutex<()>,
     pub(super) read_totals: Mutex<ReadTotals>,
+    /// The end of the pause after a batch has failed.
+    pub(super) no_batches_until: Mutex<Option<Instant>>,
     pub(super) addresses: Arc<Addresses>,
     endpoints: Vec<Endpoint>,
     next_endpoint: AtomicUsize,
@@ -120,6 +122,7 @@ impl Gateways {
             addresses,
             other_server: OnceLock::new(),
             read_totals: Mutex::default(),
+            no_batches_until: Mutex::default(),
             nodes: options
                 .is_direct
                 .then(|| NodeLinks::new(Budget::new(options.budget), is_tls)),

@@ -2,6 +2,9 @@
 //!
 //! They pass through a few reused buffers. Mapping the files would take longer, because the kernel then zeroes each
 //! page first.
+//!
+//! A bucket's small files are first read in batches. Those that no batch delivers are transferred like the others,
+//! which also explains errors and turns to the fallback.
 
 use std::{
     fs::File,
@@ -15,8 +18,10 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use infinicache_host::task;
+use infinicache_wire::{s3_batch::MAX_RECORDS, s3_direct::MAX_INLINE_BYTES};
 use parking_lot::Mutex;
 use sha1::Sha1;
 use sha2::Sha256;
@@ -30,7 +35,10 @@ use super::{
     source::Source,
 };
 use crate::{
-    buckets::read::ObjectReader,
+    buckets::{
+        batch::{BATCH_BYTES, CONCURRENT_BATCHES},
+        read::ObjectReader,
+    },
     error::{Error, ErrorKind},
     load,
 };
@@ -44,7 +52,10 @@ const MAX_BUFFERS: usize = 16;
 /// The number of files that are open. Small ones cost round trips instead of bytes.
 const OPEN_FILES: usize = 32;
 
-/// How many of them have several pieces. The kernel writes to a file from one thread at a time, so one is too few.
+/// The number of files that each batch has open besides those.
+const OPEN_FILES_PER_BATCH: usize = 8;
+
+/// How many open files have several pieces. The kernel writes to a file from one thread at a time, so one is too few.
 /// With more, a model that exceeds the cache would be evicted between its fetch from the origin and its read.
 const LARGE_FILES: usize = load::WINDOW;
 
@@ -115,12 +126,28 @@ impl Source {
             let done = fill.done.load(Relaxed);
             self.report(Event::Progress { done, total });
         };
-        let transfers = stream::iter(0..files.len()).map(|index| {
-            let entry = files[index].clone();
-            let path = directory.join(&entry.name);
-            in_task(Transfer::run(fill.clone(), entry, path))
+        let (batches, singles) = self.plan_batches(files);
+        let batches = stream::iter(batches).map(|batch: Vec<usize>| {
+            let entries = batch.into_iter().map(|index| files[index].clone());
+            in_task(
+                fill.clone()
+                    .write_batch(entries.collect(), directory.to_owned()),
+            )
         });
-        let mut transfers = transfers.buffer_unordered(OPEN_FILES).try_collect::<()>();
+        let undelivered = batches
+            .buffer_unordered(CONCURRENT_BATCHES)
+            .map_ok(|entries| stream::iter(entries).map(Ok))
+            .try_flatten();
+        let singles = stream::iter(singles).map(|index: usize| Ok(files[index].clone()));
+        let transfers = stream::select(singles, undelivered)
+            .boxed()
+            .map_ok(|entry: FileEntry| {
+                let path = directory.join(&entry.name);
+                in_task(Transfer::run(fill.clone(), entry, path))
+            });
+        let mut transfers = transfers
+            .try_buffer_unordered(OPEN_FILES)
+            .try_collect::<()>();
         loop {
             report();
             if let Ok(result) = time::timeout(PROGRESS_INTERVAL, &mut transfers).await {
@@ -129,6 +156,100 @@ impl Source {
             }
         }
     }
+
+    /// Returns the indexes of the files for each batch, and those of the other files.
+    fn plan_batches(&self, files: &[FileEntry]) -> (Vec<Vec<usize>>, Vec<usize>) {
+        let bucket = |index: usize| files[index].path.split('/').next();
+        let mut batches = Vec::<Vec<usize>>::new();
+        let mut singles = Vec::new();
+        let mut bytes = 0;
+        for (index, file) in files.iter().enumerate() {
+            if file.size > MAX_INLINE_BYTES
+                || file.digest.is_some()
+                || self.condition(file).is_none()
+            {
+                singles.push(index);
+                continue;
+            }
+            bytes += file.size as usize;
+            match batches.last_mut() {
+                Some(batch)
+                    if batch.len() < MAX_RECORDS
+                        && bytes <= BATCH_BYTES
+                        && bucket(batch[0]) == bucket(index) =>
+                {
+                    batch.push(index);
+                }
+                _ => {
+                    batches.push(vec![index]);
+                    bytes = file.size as usize;
+                }
+            }
+        }
+        (batches, singles)
+    }
+}
+
+impl Fill {
+    /// Writes the files of one batch, and returns those that it has not delivered.
+    async fn write_batch(
+        self: Arc<Self>,
+        entries: Vec<FileEntry>,
+        directory: PathBuf,
+    ) -> Result<Vec<FileEntry>, Error> {
+        if self.source.is_on_fallback() {
+            return Ok(entries);
+        }
+        let (bucket, _) = self.source.locate(&entries[0].path);
+        let mut versions = Vec::new();
+        for entry in &entries {
+            let (_, key) = self.source.locate(&entry.path);
+            versions.push((key, &entry.etag[..]));
+        }
+        let contents = bucket.try_get_many(&versions).await;
+        let mut delivered = Vec::new();
+        let mut undelivered = Vec::new();
+        for (entry, bytes) in entries.into_iter().zip(contents) {
+            match bytes {
+                Some(bytes) if bytes.len() as u64 == entry.size => {
+                    delivered.push((directory.join(&entry.name), bytes));
+                }
+                _ => undelivered.push(entry),
+            }
+        }
+        for files in delivered.chunks(OPEN_FILES_PER_BATCH) {
+            self.done
+                .fetch_add(write_files(files.to_vec()).await?, Relaxed);
+        }
+        Ok(undelivered)
+    }
+}
+
+/// Writes whole files, and returns their total size.
+async fn write_files(files: Vec<(PathBuf, Bytes)>) -> Result<u64, Error> {
+    // A separate step, because after a cancellation the paths may belong to another fill.
+    let opening = blocking(move || {
+        let opened = files
+            .into_iter()
+            .map(|(path, bytes)| Ok((open(&path)?, path, bytes)));
+        opened.collect::<Result<Vec<_>, Error>>()
+    });
+    let files = opening.await?;
+    let writing = blocking(move || {
+        let mut total = 0;
+        for (file, path, bytes) in files {
+            file.write_all_at(&bytes, 0)
+                .map_err(cannot("write", &path))?;
+            total += bytes.len() as u64;
+        }
+        Ok(total)
+    });
+    writing.await
+}
+
+fn open(path: &Path) -> Result<File, Error> {
+    let file = File::options().read(true).write(true).open(path);
+    file.map_err(cannot("open", path))
 }
 
 impl Transfer {
@@ -142,11 +263,7 @@ impl Transfer {
         }
         // This step writes nothing, so it is harmless if it outlives a cancellation and the directory's lock.
         let opened = path.clone();
-        let file = blocking(move || {
-            let file = File::options().read(true).write(true).open(&opened);
-            file.map_err(cannot("open", &opened))
-        });
-        let file = file.await?;
+        let file = blocking(move || open(&opened)).await?;
         let transfer = Arc::new(Self {
             fill: fill.clone(),
             entry,
@@ -299,9 +416,9 @@ async fn open_reader(source: &Source, entry: &FileEntry) -> Result<Option<Object
 }
 
 /// Runs `work` in a task, so that several cores share the copying. Dropping the result cancels it.
-async fn in_task(
-    work: impl Future<Output = Result<(), Error>> + Send + 'static,
-) -> Result<(), Error> {
+async fn in_task<T: Send + 'static>(
+    work: impl Future<Output = Result<T, Error>> + Send + 'static,
+) -> Result<T, Error> {
     let joined = AbortOnDropHandle::new(task::spawn(work)).await;
     joined.map_err(of_task)?
 }

@@ -56,6 +56,24 @@ impl Body {
         }
     }
 
+    /// Returns all bytes in new memory, which holds nothing of the buffer budget. The caller bounds their size.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the stream does.
+    pub async fn copy(self) -> io::Result<Bytes> {
+        match self.content {
+            Content::Full(bytes) => Ok(Bytes::copy_from_slice(&bytes)),
+            Content::Stream(mut stream, length) => {
+                let mut bytes = Vec::with_capacity(length.unwrap_or(0) as usize);
+                while let Some(piece) = stream.next().await {
+                    bytes.extend_from_slice(&piece?);
+                }
+                Ok(bytes.into())
+            }
+        }
+    }
+
     pub(crate) fn count_as(&mut self, request: ActiveRequest) {
         self.request = Some(request);
     }

@@ -34,7 +34,7 @@ mod store;
 mod transport;
 mod uncommitted;
 
-pub use infinicache_remote::{ReadFailure, TicketClaim};
+pub use infinicache_remote::{ReadFailure, TicketClaim, batch};
 
 pub use crate::{
     announcement::Announcement,
@@ -43,7 +43,7 @@ pub use crate::{
     direct_upload::DirectUpload,
     heartbeat::Heartbeat,
     located::{locate_until, set_extents},
-    metrics::HttpMetrics,
+    metrics::{BatchStatuses, HttpMetrics},
     object::Object,
     range::{ByteRange, content_range},
     server::{Handler, MAX_HEADER_BYTES, Request, Response, ServerOptions, serve},

@@ -14,6 +14,15 @@ struct ByOutcome {
     status: u16,
 }
 
+/// The extension of a response that answers several requests, each of which is counted too.
+#[derive(Clone, Debug)]
+pub struct BatchStatuses {
+    /// The method of those requests.
+    pub method: Method,
+    /// The status of each.
+    pub statuses: Vec<StatusCode>,
+}
+
 /// The counters of one HTTP server. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub struct HttpMetrics {

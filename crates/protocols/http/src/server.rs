@@ -26,7 +26,7 @@ use crate::{
     announcement::Announcement,
     body::{self, Body, ByteStream},
     heartbeat::Heartbeat,
-    metrics::HttpMetrics,
+    metrics::{BatchStatuses, HttpMetrics},
     transport::Transport,
 };
 
@@ -271,6 +271,11 @@ impl Server {
             }
         }
         self.metrics.record(&method, response.status());
+        if let Some(batch) = response.extensions().get::<BatchStatuses>() {
+            for status in &batch.statuses {
+                self.metrics.record(&batch.method, *status);
+            }
+        }
         response.body_mut().count_as(active);
         Ok(response)
     }

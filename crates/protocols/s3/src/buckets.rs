@@ -33,6 +33,11 @@ pub const MAX_LOOKUPS: usize = 48;
 /// How long a request waits for a permit.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
 
+tokio::task_local! {
+    /// Set while a batch holds the permits for all its lookups.
+    static HAS_PERMITS: ();
+}
+
 /// The `write` setting of a bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WriteMode {
@@ -86,7 +91,22 @@ impl Bucket {
 
     /// Waits for a permit to make a request that the leader may pass to the bucket's origin.
     pub(crate) async fn permit(&self) -> Result<SemaphorePermit<'_>> {
-        let permit = clock::within(QUEUE_TIMEOUT, self.lookups.acquire()).await;
+        self.acquire(u32::from(HAS_PERMITS.try_with(|()| ()).is_err()))
+            .await
+    }
+
+    /// Waits for `permits`, and runs `work`, whose requests about this bucket then need no others.
+    pub(crate) async fn sharing_permits<F: Future>(
+        &self,
+        permits: u32,
+        work: F,
+    ) -> Result<F::Output> {
+        let _permits = self.acquire(permits).await?;
+        Ok(HAS_PERMITS.scope((), work).await)
+    }
+
+    async fn acquire(&self, permits: u32) -> Result<SemaphorePermit<'_>> {
+        let permit = clock::within(QUEUE_TIMEOUT, self.lookups.acquire_many(permits)).await;
         permit.and_then(Result::ok).ok_or(S3Error::SLOW_DOWN)
     }
 }

@@ -11,6 +11,7 @@ use infinicache_http::{ByteStream, Object, Store};
 use infinicache_wire::{
     attributes::ETAG,
     listing::{ListEntry, ListPage, ListRequest},
+    s3_batch,
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -35,6 +36,12 @@ const SMALL_DOCUMENT_BYTES: u32 = 64 << 10;
 /// The part of the buffer budget that allows one copy.
 const BUDGET_PER_COPY: usize = 32 << 20;
 
+/// The part of the buffer budget that allows one batch. Together they need up to half as much again.
+const BUDGET_PER_BATCH: usize = 2 * s3_batch::MAX_BYTES as usize;
+
+/// How long a batch waits for a slot. Slow clients or origins may have them all.
+const BATCH_QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// What all requests share.
 #[derive(Debug)]
 pub(crate) struct Services {
@@ -53,6 +60,8 @@ pub(crate) struct Services {
     /// Limits the requests that make the leader visit every object. They take turns there, and must
     /// not occupy all connections meanwhile.
     surveys: Arc<Semaphore>,
+    /// Limits concurrent batches, each of which has its objects in memory.
+    batches: Arc<Semaphore>,
 }
 
 impl Services {
@@ -71,6 +80,7 @@ impl Services {
             documents: Semaphore::new(8 * MAX_DOCUMENT_BYTES as usize).into(),
             copies: [(); 2].map(|()| Semaphore::new((budget / BUDGET_PER_COPY).max(1)).into()),
             surveys: Semaphore::new(2).into(),
+            batches: Semaphore::new((budget / BUDGET_PER_BATCH).max(1)).into(),
         }
     }
 
@@ -186,6 +196,12 @@ impl Services {
     /// Waits for a permit to list or evict what is cached.
     pub(crate) async fn survey_permit(&self) -> Result<OwnedSemaphorePermit> {
         acquire(&self.surveys, 1, Duration::from_secs(20)).await
+    }
+
+    /// Waits for a slot for a batch. The error makes its client send ordinary requests, which need none.
+    pub(crate) async fn batch_slot(&self) -> Result<OwnedSemaphorePermit> {
+        let slot = acquire(&self.batches, 1, BATCH_QUEUE_TIMEOUT).await;
+        slot.map_err(|_| S3Error::NOT_IMPLEMENTED.because("Too many batches are in progress"))
     }
 
     /// Reads a document. Keep the permit as long as the document, or anything parsed from it.

@@ -3,9 +3,11 @@
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use infinicache_http::{ByteRange, Conditions};
+use infinicache_wire::s3_batch::{Decoder, Record};
 
 use crate::{
     auth::{self, identity::Identity},
+    batch,
     document::Document,
     etag,
     keys::{self, KeyFile},
@@ -23,6 +25,7 @@ use crate::{
 /// If a result is inconsistent.
 #[cfg_attr(not(fuzzing), allow(unreachable_pub))]
 pub fn check_request(bytes: &[u8]) {
+    check_batch(bytes);
     let split = bytes.windows(2).position(|it| it == b"\n\n");
     let (head, body) = split.map_or((bytes, &[][..]), |at| (&bytes[..at], &bytes[at + 2..]));
     let head = String::from_utf8_lossy(head);
@@ -81,6 +84,28 @@ pub fn check_request(bytes: &[u8]) {
         Some((decoded, content.digests.get().unwrap().etag))
     };
     assert_eq!(decode(3), decode(usize::MAX));
+}
+
+/// Parses `bytes` as the body of a batch.
+fn check_batch(bytes: &[u8]) {
+    let decode = |step: usize| {
+        let mut decoder = Decoder::default();
+        bytes
+            .chunks(step)
+            .try_for_each(|piece| decoder.push(piece))
+            .ok()?;
+        decoder.finish().ok()
+    };
+    let entries = decode(3);
+    assert_eq!(entries, decode(usize::MAX));
+    let Some(entries) = entries else { return };
+    for entry in &entries {
+        if let Ok((target, request)) = batch::parse("b", &http::Method::PUT, entry) {
+            assert!(!target.key.is_empty() && !request.headers.contains_key(COPY_SOURCE));
+        }
+    }
+    let encoded = entries.into_iter().flat_map(Record::into_pieces).flatten();
+    assert!(encoded.eq(bytes.iter().copied()));
 }
 
 #[cfg(test)]

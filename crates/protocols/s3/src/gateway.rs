@@ -17,6 +17,7 @@ use tracing::debug;
 
 use crate::{
     auth::Authenticator,
+    batch,
     buckets::Buckets,
     call::{Call, Services},
     direct,
@@ -155,6 +156,7 @@ fn run(operation: Operation, call: Call, body: ByteStream) -> BoxFuture<'static,
         UploadPartCopy => part_copy::copy(call).boxed(),
         AbortMultipartUpload => parts::abort(call).boxed(),
         CompleteMultipartUpload => complete::complete(call, body).boxed(),
+        ReadBatch | WriteBatch => batch::answer(call, operation, body).boxed(),
         GetUnflushed => write_back::unflushed(call).boxed(),
         ListParts => listing::parts(call).boxed(),
         ListMultipartUploads => listing::uploads(call).boxed(),

@@ -14,12 +14,13 @@
 //! - `etag`: the ETags that clients see; `md5s`, `origin_checksums` and `memo`: hashes that are not
 //!   stored with an object;
 //! - `operations` and `multipart`: the operations;
-//! - `direct`: lets the library exchange the bytes with the nodes;
+//! - `direct`: lets the library exchange the bytes with the nodes; `batch`: its many objects in one request;
 //! - `writes`: where a write goes, and how it gets there;
 //! - `xml`, `document`, `response` and `error`: what is sent and received.
 #![forbid(unsafe_code)]
 
 mod auth;
+mod batch;
 mod buckets;
 mod call;
 mod direct;

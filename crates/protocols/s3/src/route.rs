@@ -6,7 +6,7 @@
 use http::{HeaderMap, Method};
 use infinicache_wire::{
     contents::{CACHED_PARAMETER, EVICT_PARAMETER},
-    s3_direct,
+    s3_batch, s3_direct,
 };
 
 use crate::{
@@ -92,6 +92,9 @@ pub(crate) enum Operation {
     /// Our own extensions, which list and free what is cached.
     GetCached,
     Evict,
+    /// Our own extensions, with which the library reads or writes many objects.
+    ReadBatch,
+    WriteBatch,
 }
 
 impl Operation {
@@ -130,6 +133,7 @@ impl Operation {
         let has = |name| target.query.has(name);
         let (has_bucket, has_key) = (!target.bucket.is_empty(), !target.key.is_empty());
         let is_part = has("uploadId") || has("partNumber");
+        let batch = target.query.get(s3_batch::PARAMETER);
         Ok(match (method.as_str(), has_bucket, has_key) {
             ("GET", false, _) if has(CACHED_PARAMETER) => Self::GetCached,
             ("POST", false, _) if has(EVICT_PARAMETER) => Self::Evict,
@@ -146,6 +150,10 @@ impl Operation {
             ("PUT", _, false) if !is_copy => Self::CreateBucket,
             ("DELETE", _, false) => Self::DeleteBucket,
             ("POST", _, false) if has("delete") => Self::DeleteObjects,
+            ("POST", _, false) if batch == Some(s3_batch::PUT) => Self::WriteBatch,
+            ("POST", _, false) if matches!(batch, Some(s3_batch::GET | s3_batch::HEAD)) => {
+                Self::ReadBatch
+            }
             ("GET", _, true) if has("uploadId") => Self::ListParts,
             ("GET", _, true) if has("tagging") => Self::GetObjectTagging,
             ("GET", _, true) if has("attributes") => Self::GetObjectAttributes,
@@ -173,6 +181,7 @@ impl Operation {
             Self::GetUnflushed => &["before", "prefix", s3_direct::UNFLUSHED_PARAMETER],
             Self::GetCached => &["name", "scope", CACHED_PARAMETER],
             Self::Evict => &["name", "scope", EVICT_PARAMETER],
+            Self::ReadBatch | Self::WriteBatch => &[s3_batch::PARAMETER, s3_batch::DIGEST_PARAMETER],
             Self::GetBucketLocation => &["location"],
             Self::GetBucketVersioning => &["versioning"],
             Self::ListObjects | Self::ListObjectsV2 | Self::ListObjectVersions | Self::ListMultipartUploads => &[
@@ -213,6 +222,7 @@ impl Operation {
         match self {
             Self::ListBuckets
             | Self::GetCached
+            | Self::ReadBatch
             | Self::HeadBucket
             | Self::GetBucketLocation
             | Self::GetBucketVersioning
@@ -272,6 +282,11 @@ mod tests {
             ("GET /b/k?acl=1", None, Err(501)),
             ("GET /b/k?future", None, Err(501)),
             ("POST /b/k?select", None, Err(501)),
+            ("POST /b?ic-batch=put&ic-digest=0", None, Ok(WriteBatch)),
+            ("POST /b?ic-batch=head", None, Ok(ReadBatch)),
+            ("POST /b?ic-batch=delete", None, Err(501)),
+            ("POST /b?ic-batch=get&delete", None, Err(501)),
+            ("POST /b/k?ic-batch=put", None, Err(501)),
             ("POST /b", None, Err(501)),
             ("PATCH /b/k", None, Err(405)),
         ] {

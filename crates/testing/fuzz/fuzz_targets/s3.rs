@@ -1,4 +1,4 @@
-//! Fuzzes the parsers of the S3 gateway: URLs, signatures, headers, `aws-chunked` bodies and XML.
+//! Fuzzes the parsers of the S3 gateway: URLs, signatures, headers, `aws-chunked` bodies, batches and XML.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -31,7 +31,17 @@ use crate::{
 pub(crate) const ACTUAL_SIZE: &str = "ActualObjectSize";
 
 /// Answers GetObject or HeadObject.
-pub(crate) async fn object(call: Call) -> Result<Response> {
+pub(crate) fn object(call: Call) -> impl Future<Output = Result<Response>> {
+    object_if(call, u64::MAX, &|_| true)
+}
+
+/// Like [`object`], but fails with 501 before it reads a body whose length `admits` refuses. Without a
+/// range, it expects to read up to `expected_bytes`.
+pub(crate) async fn object_if(
+    call: Call,
+    expected_bytes: u64,
+    admits: &(dyn Fn(u64) -> bool + Sync),
+) -> Result<Response> {
     let conditions = Conditions::of(&call.request.headers, "");
     let (range, is_head) = (
         ByteRange::of(&call.request.headers),
@@ -40,7 +50,7 @@ pub(crate) async fn object(call: Call) -> Result<Response> {
     let expected = match range {
         _ if is_head || call.target.query.has("partNumber") => 0..0,
         Some(range) => range.expected(),
-        None => 0..u64::MAX,
+        None => 0..expected_bytes,
     };
     let mut retry = ReadRetry::default();
     loop {
@@ -57,6 +67,9 @@ pub(crate) async fn object(call: Call) -> Result<Response> {
         }
         if is_head || range.is_empty() {
             return Ok(response);
+        }
+        if !admits(range.end - range.start) {
+            return Err(S3Error::NOT_IMPLEMENTED.because("The object needs its own request"));
         }
         if let Some(bytes) = object.cached(range.clone()) {
             *response.body_mut() = bytes.into();
