@@ -13,7 +13,7 @@ use std::{
 };
 
 use infinicache_socket::link::LinkStream;
-use infinicache_wire::{Decoder, Header, decode::LARGE_PAYLOAD};
+use infinicache_wire::{Decoder, Header, MAX_PAYLOAD, decode::LARGE_PAYLOAD};
 use infinicache_zero_copy::{queues, spare};
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio_util::io::poll_read_buf;
@@ -31,6 +31,8 @@ pub(crate) struct Intake {
     writer: Option<Arc<()>>,
     /// Whether a unit has started since the last [`Self::expire_writer`].
     has_written: bool,
+    /// The bytes of units after which the receive window is limited again.
+    until_limit: usize,
 }
 
 impl Intake {
@@ -40,6 +42,7 @@ impl Intake {
             to_skip: 0,
             writer: None,
             has_written: false,
+            until_limit: 0,
         }
     }
 
@@ -62,7 +65,12 @@ impl Intake {
         let writer = self
             .writer
             .get_or_insert_with(|| Arc::clone(&memory.writers));
-        if let Some(socket) = stream.writer.tcp() {
+        // Its two system calls are too many for each short unit.
+        self.until_limit = self.until_limit.saturating_sub(header.length as usize);
+        if self.until_limit == 0
+            && let Some(socket) = stream.writer.tcp()
+        {
+            self.until_limit = MAX_PAYLOAD;
             let unused = free.saturating_sub(spare::bytes() as usize);
             let writers = Arc::strong_count(writer) - 1;
             queues::limit_window(socket, (memory.receive_windows + unused) / writers);

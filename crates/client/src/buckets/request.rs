@@ -66,8 +66,12 @@ impl Request {
         Self { body, ..self }
     }
 
-    pub(super) fn has_parameters(&self) -> bool {
-        !self.query.is_empty()
+    /// Returns the encoded name of the bucket, if the request has no parameters.
+    pub(super) fn bucket_of_plain(&self) -> Option<&str> {
+        self.path
+            .split('/')
+            .nth(1)
+            .filter(|_| self.query.is_empty())
     }
 
     pub(super) fn body_length(&self) -> u64 {

@@ -34,10 +34,14 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Sends PutObject or UploadPart with retries, and returns the ETag.
 pub(super) async fn store(gateways: &Gateways, request: Request) -> Result<String, Error> {
     let mut retry = gateways.retry();
+    let size = request.body_length();
+    let bucket = request
+        .bucket_of_plain()
+        .filter(|_| size > MAX_INLINE_BYTES);
     let mut claim = gateways
         .usable_nodes()
-        .filter(|_| request.body_length() > MAX_INLINE_BYTES && !request.has_parameters())
-        .and_then(|nodes| nodes.claim_ticket(request.body_length()));
+        .zip(bucket)
+        .and_then(|(nodes, bucket)| nodes.claim_ticket(bucket, size));
     if let Some(ticketed) = claim.take_if(|claim| claim.ticket().is_some()) {
         let connection = gateways.connect(&mut retry).await?;
         match Box::pin(store_with_ticket(connection, gateways, &request, ticketed)).await {
@@ -47,7 +51,7 @@ pub(super) async fn store(gateways: &Gateways, request: Request) -> Result<Strin
         }
     }
     while let Some(nodes) = gateways.usable_nodes()
-        && request.body_length() > MAX_INLINE_BYTES
+        && size > MAX_INLINE_BYTES
     {
         let connection = gateways.connect(&mut retry).await?;
         match Box::pin(DirectWrite::send(
@@ -101,10 +105,18 @@ async fn store_with_ticket(
         }
         stored(&mut response.check().await?, Some(&claim)).await
     };
-    nodes
+    let result = nodes
         .write_ahead(ticket, size, &mut source, committing)
         .await
-        .unwrap_or(Ok(None))
+        .unwrap_or(Ok(None));
+    // That is no fault of the ticket.
+    if result
+        .as_ref()
+        .is_err_and(|error| error.kind() == ErrorKind::PreconditionFailed)
+    {
+        claim.settle(None);
+    }
+    result
 }
 
 /// Reads the messages that end a write, and returns its ETag. Returns `None` if the gateway needs the bytes.

@@ -117,11 +117,8 @@ impl LeaderClient {
     /// Leases the keys that follow `key` in a listing in the background, if a client is reading them all.
     fn lease_listed(&self, key: &Bytes) -> Option<()> {
         let mut holder = self.holder()?.lock();
-        let mut keys = holder.listed.count_read(key);
-        if keys.is_empty() {
-            return None;
-        }
-        // Reads that are sure to come justify a session, however slow they are.
+        let mut keys = holder.listed.count_read(key)?;
+        // The reads to come justify a session, however slow they are.
         let now = clock::boottime();
         if holder.expect_reads(now) {
             task::spawn(self.clone().hold_leases());
@@ -135,8 +132,10 @@ impl LeaderClient {
             holder: Some(holder.id),
         };
         let commands = Vec::from_iter(keys.iter().map(locate));
+        if keys.is_empty() {
+            return None;
+        }
         let client = self.clone();
-        (!keys.is_empty()).then_some(())?;
         task::spawn(async move {
             let replies = client
                 .control()

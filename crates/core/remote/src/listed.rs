@@ -59,15 +59,16 @@ impl Listed {
         }
     }
 
-    /// Counts a read of `key`, and returns the keys to lease now.
-    pub(crate) fn count_read(&mut self, key: &Bytes) -> Vec<Bytes> {
-        let Some((first, group)) = self.groups.range_mut::<Bytes, _>(..=key).next_back() else {
-            return Vec::new();
-        };
-        let is_listed = group.keys.binary_search(key).is_ok();
-        group.reads += usize::from(is_listed);
-        if !is_listed || group.reads != MIN_READS {
-            return Vec::new();
+    /// Counts a read of `key`. If a client seems to read all files, returns the keys to lease now. The first
+    /// such results are empty, which leaves time to start a session.
+    pub(crate) fn count_read(&mut self, key: &Bytes) -> Option<Vec<Bytes>> {
+        let (first, group) = self.groups.range_mut::<Bytes, _>(..=key).next_back()?;
+        group.keys.binary_search(key).ok()?;
+        group.reads += 1;
+        if group.reads != MIN_READS {
+            return (MIN_READS / 4..MIN_READS)
+                .contains(&group.reads)
+                .then(Vec::new);
         }
         let from = first.clone();
         let mut keys = Vec::new();
@@ -80,7 +81,7 @@ impl Listed {
                 keys.extend(group.keys.iter().filter(|other| *other > key).cloned());
             }
         }
-        keys
+        Some(keys)
     }
 }
 
@@ -101,7 +102,7 @@ mod tests {
         let mut leased = Vec::new();
         for (position, key) in keys.iter().enumerate() {
             assert_eq!(leased.contains(key), position >= MIN_READS, "{position}");
-            leased.extend(listed.count_read(key));
+            leased.extend(listed.count_read(key).unwrap_or_default());
         }
         assert_eq!(leased, keys[MIN_READS..]);
     }
@@ -112,7 +113,7 @@ mod tests {
         assert!(
             keys.iter()
                 .step_by(3)
-                .all(|key| listed.count_read(key).is_empty())
+                .all(|key| listed.count_read(key).unwrap_or_default().is_empty())
         );
     }
 

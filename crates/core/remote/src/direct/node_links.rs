@@ -193,8 +193,8 @@ impl NodeLinks {
     }
 
     /// Returns the claim for a write of `size` bytes, unless it should neither use nor request a ticket.
-    pub fn claim_ticket(&self, size: u64) -> Option<TicketClaim> {
-        self.direct.claim_ticket(size)
+    pub fn claim_ticket(&self, bucket: &str, size: u64) -> Option<TicketClaim> {
+        self.direct.claim_ticket(bucket, size)
     }
 
     /// Sends `size` bytes as the units of `ticket`, and awaits `committing` as soon as they are written.

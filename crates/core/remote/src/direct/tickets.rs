@@ -30,18 +30,24 @@ const PAUSE: Duration = Duration::from_secs(10);
 /// The tickets of one client.
 #[derive(Debug, Default)]
 pub(super) struct Tickets {
-    /// Each with the time of its arrival.
-    held: Vec<(Ticket, Instant)>,
+    held: Vec<Held>,
     /// The number of writes that will bring a ticket.
     claimed: usize,
     paused_until: Option<Instant>,
 }
 
+#[derive(Debug)]
+struct Held {
+    ticket: Ticket,
+    bucket: String,
+    received: Instant,
+}
+
 /// The part that tickets have in one write: it may use one, and asks for the next.
 #[derive(Debug, Default)]
 pub struct TicketClaim {
-    /// The client that keeps the next ticket, unless that is passed on.
-    keeper: Option<Arc<Direct>>,
+    /// The client that keeps the next ticket and the bucket that it is for, unless it is passed on.
+    keeper: Option<(Arc<Direct>, String)>,
     ticket: Option<Ticket>,
     next: Mutex<Option<Ticket>>,
     is_settled: AtomicBool,
@@ -49,29 +55,30 @@ pub struct TicketClaim {
 
 impl Direct {
     /// Returns the claim for a write of `size` bytes, unless it should neither use nor request a ticket.
-    pub(crate) fn claim_ticket(self: &Arc<Self>, size: u64) -> Option<TicketClaim> {
+    /// A ticket is used only for the `bucket` that has brought it, because not every bucket takes them.
+    pub(crate) fn claim_ticket(self: &Arc<Self>, bucket: &str, size: u64) -> Option<TicketClaim> {
         let now = clock::now();
         let mut tickets = self.tickets.lock();
         if !(1..=ticket::MAX_BYTES).contains(&size) || tickets.paused_until > Some(now) {
             return None;
         }
-        tickets
-            .held
-            .retain(|(_, received)| now < *received + MAX_AGE);
-        let fits = |(ticket, _): &(Ticket, _)| {
-            ticket.sizes.contains(&size) && self.is_linked_to(&ticket.opened)
+        tickets.held.retain(|held| now < held.received + MAX_AGE);
+        let fits = |held: &Held| {
+            held.bucket == bucket
+                && held.ticket.sizes.contains(&size)
+                && self.is_linked_to(&held.ticket.opened)
         };
         let ticket = tickets
             .held
             .iter()
             .position(fits)
-            .map(|at| tickets.held.remove(at).0);
+            .map(|at| tickets.held.remove(at).ticket);
         if tickets.held.len() + tickets.claimed >= MAX_TICKETS {
             return None;
         }
         tickets.claimed += 1;
         Some(TicketClaim {
-            keeper: Some(self.clone()),
+            keeper: Some((self.clone(), bucket.to_owned())),
             ticket,
             next: Mutex::default(),
             is_settled: false.into(),
@@ -109,13 +116,17 @@ impl TicketClaim {
 
 impl Drop for TicketClaim {
     fn drop(&mut self) {
-        let Some(keeper) = &self.keeper else { return };
+        let Some((keeper, bucket)) = self.keeper.take() else {
+            return;
+        };
         let now = clock::now();
         let mut tickets = keeper.tickets.lock();
         tickets.claimed -= 1;
-        tickets
-            .held
-            .extend(self.take_next().map(|next| (next, now)));
+        tickets.held.extend(self.take_next().map(|ticket| Held {
+            ticket,
+            bucket,
+            received: now,
+        }));
         // Whatever has spoiled one ticket has probably spoiled the others.
         if self.ticket.is_some() && !self.is_settled.load(Relaxed) {
             tickets.held.clear();

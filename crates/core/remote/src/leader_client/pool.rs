@@ -78,7 +78,7 @@ impl LeaderClient {
         let claim = self
             .direct()
             .filter(|_| may_claim)
-            .and_then(|direct| direct.claim_ticket(size));
+            .and_then(|direct| direct.claim_ticket("", size));
         let mut client = self.clone();
         client.1.tickets = claim.map(Arc::new);
         client

@@ -53,7 +53,7 @@ impl Tickets {
     fn take(&self, id: TicketId) -> Option<Issued> {
         let mut all = self.0.lock();
         all.get(&id.write)
-            .filter(|issued| issued.secret == id.secret)?;
+            .filter(|issued| issued.secret == id.secret && clock::now() < issued.expires_at)?;
         all.remove(&id.write)
     }
 }
