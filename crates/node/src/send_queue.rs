@@ -34,6 +34,10 @@ const MAX_WRITE_BYTES: usize = 4 * MAX_PAYLOAD;
 const MIN_DELAY: Duration = Duration::from_millis(1);
 const MAX_DELAY: Duration = Duration::from_millis(256);
 
+/// The least delay of a measurement that only returns memory, while no link lacks any. After each reply, it
+/// would wake the node a second time.
+const RELAXED_DELAY: Duration = Duration::from_millis(32);
+
 /// A method of [`MaybeTlsWriter`] that writes slices.
 type WriteMethod =
     fn(Pin<&mut MaybeTlsWriter>, &mut Context<'_>, &[IoSlice<'_>]) -> Poll<io::Result<usize>>;
@@ -126,7 +130,7 @@ impl SendQueue {
             if !is_over_limit && limit.share.bytes() == 0 {
                 return Poll::Pending;
             }
-            ready!(limit.poll_delay(context));
+            ready!(limit.poll_delay(context, is_over_limit));
             limit.measure(writer);
         }
     }
@@ -181,12 +185,15 @@ impl QueueLimit {
         self.share.set((bytes + 1).saturating_sub(MIN_BYTES));
     }
 
-    fn poll_delay(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let timer = self
-            .timer
-            .get_or_insert_with(|| Box::pin(sleep(self.delay)));
+    fn poll_delay(&mut self, context: &mut Context<'_>, is_over_limit: bool) -> Poll<()> {
+        let delay = if is_over_limit || self.share.limit() < MAX_WRITE_BYTES {
+            self.delay
+        } else {
+            self.delay.max(RELAXED_DELAY)
+        };
+        let timer = self.timer.get_or_insert_with(|| Box::pin(sleep(delay)));
         // A write has shortened the delay.
-        let due = Instant::now() + self.delay;
+        let due = Instant::now() + delay;
         if due < timer.deadline() {
             timer.as_mut().reset(due);
         }
