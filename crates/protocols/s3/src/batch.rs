@@ -22,6 +22,7 @@ use crate::{
     call::Call,
     error::{Result, S3Error},
     operations::{get, put},
+    payload::{digest::KnownMd5, md5_lanes},
     route::Operation,
     target::{Target, check_key},
 };
@@ -44,8 +45,9 @@ pub(crate) async fn answer(call: Call, operation: Operation, body: ByteStream) -
     let entries = receive(&call, body).await?;
     let room = AtomicU64::new(MAX_BYTES);
     let mut running = Vec::with_capacity(entries.len());
-    for entry in &entries {
-        running.push(run(&call, &method, entry, &room).boxed());
+    let bodies = Vec::from_iter(entries.iter().map(|entry| &entry.body()[..]));
+    for (entry, md5) in entries.iter().zip(md5_lanes::digests(&bodies)) {
+        running.push(run(&call, &method, entry, md5, &room).boxed());
     }
     let running = batch(running).boxed();
     let results = if method == Method::PUT {
@@ -109,14 +111,15 @@ fn count_permits(call: &Call, entries: &[Record]) -> u32 {
     lookups.div_ceil(LOOKUPS_PER_PERMIT).max(1) as u32
 }
 
-/// Returns the result of one entry. `room` is the number of bytes that the response may still get.
+/// Returns the result of one entry, whose body has `md5`. `room` is the number of bytes that the response may still get.
 async fn run(
     batch: &Call,
     method: &Method,
     entry: &Record,
+    md5: [u8; 16],
     room: &AtomicU64,
 ) -> (StatusCode, Record) {
-    let result = respond(batch, method, entry, room).await;
+    let result = respond(batch, method, entry, md5, room).await;
     // From now on, the client waits longer for this entry than it would for an ordinary request.
     if let Some(heartbeat) = batch.request.extensions.get::<Heartbeat>() {
         heartbeat.start();
@@ -133,11 +136,12 @@ async fn respond(
     batch: &Call,
     method: &Method,
     entry: &Record,
+    md5: [u8; 16],
     room: &AtomicU64,
 ) -> Result<(StatusCode, Record)> {
     let (target, mut request) = parse(&batch.bucket.name, method, entry)?;
     request.extensions = batch.request.extensions.clone();
-    let call = Call {
+    let mut call = Call {
         services: batch.services.clone(),
         identity: batch.identity.clone(),
         bucket: batch.bucket.clone(),
@@ -145,6 +149,8 @@ async fn respond(
         request,
     };
     let response = if method == Method::PUT {
+        let length = entry.body().len() as u64;
+        call.request.extensions.insert(KnownMd5 { length, md5 });
         let body = stream::iter(Some(entry.body().clone()).filter(|body| !body.is_empty()));
         put::object(call, body.map(Ok).boxed()).boxed().await?
     } else {

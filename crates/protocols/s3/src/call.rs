@@ -275,7 +275,9 @@ impl Call {
     }
 
     pub(crate) fn payload(&self, body: ByteStream) -> Result<Payload> {
-        Payload::new(&self.request.headers, &self.identity, body)
+        let mut payload = Payload::new(&self.request.headers, &self.identity, body)?;
+        payload.expected.known_md5 = self.request.extensions.get().copied();
+        Ok(payload)
     }
 }
 

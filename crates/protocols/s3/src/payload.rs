@@ -3,12 +3,14 @@
 //! A body is protected by a signed hash, by nothing, or by `aws-chunked` framing with signed chunks,
 //! a trailing checksum or both. Its stream ends without an error only if every check has passed.
 //!
-//! - `chunked`: the framing; `checksum`: the algorithms; `digest`: hashes a stream.
+//! - `chunked`: the framing; `checksum`: the algorithms; `digest`: hashes a stream;
+//! - `md5_lanes`: hashes the bodies of a batch.
 
 pub(crate) mod checksum;
 pub(crate) mod chunked;
 pub(crate) mod crc;
 pub(crate) mod digest;
+pub(crate) mod md5_lanes;
 
 use std::sync::{Arc, OnceLock};
 

@@ -23,10 +23,18 @@ pub(crate) const MD5_BYTES: u64 = 512 << 10;
 /// The maximum size of an object or part in one request.
 pub(crate) const MAX_UPLOAD_BYTES: u64 = 5 << 30;
 
+/// The MD5 of a request's body, if that was computed in advance.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct KnownMd5 {
+    pub(crate) length: u64,
+    pub(crate) md5: [u8; 16],
+}
+
 /// The hashes that a stream must have.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Expected {
     pub(crate) md5: Option<[u8; 16]>,
+    pub(crate) known_md5: Option<KnownMd5>,
     /// In lower-case hexadecimal.
     pub(crate) sha256: Option<String>,
     /// The checksum to compute, and its value if that is known by the end of the stream.
@@ -96,10 +104,11 @@ impl Content {
         let digester = Box::new(Digester {
             received: 0,
             length,
-            tag: if has_md5 {
-                Tag::Md5(Md5::new())
-            } else {
-                Tag::Fast(Box::default())
+            tag: match expected.known_md5 {
+                _ if !has_md5 => Tag::Fast(Box::default()),
+                // A stream that had `aws-chunked` framing is shorter than its body.
+                Some(known) if length == Some(known.length) => Tag::Known(known.md5),
+                _ => Tag::Md5(Md5::new()),
             },
             sha256: expected.sha256.as_ref().map(|_| Sha256::new()),
             checksum: expected.checksum.as_ref().map(|it| it.0.hasher()),
@@ -145,6 +154,7 @@ impl Content {
 
 enum Tag {
     Md5(Md5),
+    Known([u8; 16]),
     Fast(Box<XxHash3_128>),
 }
 
@@ -168,6 +178,7 @@ impl Digester {
         }
         match &mut self.tag {
             Tag::Md5(hash) => hash.update(bytes),
+            Tag::Known(_) => {}
             Tag::Fast(hash) => hash.write(bytes),
         }
         self.sha256.iter_mut().for_each(|it| it.update(bytes));
@@ -182,14 +193,15 @@ impl Digester {
         } else if self.sha256.map(|it| hex(&it.finalize())) != expected.sha256 {
             return Err(S3Error::SHA256_MISMATCH);
         }
-        let etag = match self.tag {
-            Tag::Md5(hash) => {
-                let md5: [u8; 16] = hash.finalize().into();
-                if expected.md5.is_some_and(|it| it != md5) {
-                    return Err(S3Error::BAD_DIGEST.because("The body does not match Content-MD5"));
-                }
-                format!("\"{}\"", hex(&md5))
+        let etag_of = |md5: [u8; 16]| {
+            if expected.md5.is_some_and(|it| it != md5) {
+                return Err(S3Error::BAD_DIGEST.because("The body does not match Content-MD5"));
             }
+            Ok(format!("\"{}\"", hex(&md5)))
+        };
+        let etag = match self.tag {
+            Tag::Md5(hash) => etag_of(hash.finalize().into())?,
+            Tag::Known(md5) => etag_of(md5)?,
             // The suffix tells clients that this is not an MD5.
             Tag::Fast(hash) => format!("\"{:032x}-1\"", hash.finish_128()),
         };
