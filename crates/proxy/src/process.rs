@@ -1,7 +1,6 @@
 //! Starts the leader's pool, cache and Redis server in order, and shuts them down.
 
 mod gateway;
-mod local_leader;
 mod ports;
 mod settings;
 mod term;
@@ -22,7 +21,9 @@ use infinicache_host::{clock, task, watch};
 use infinicache_pages::LeaderPages;
 use infinicache_platform::ClusterWatcher;
 use infinicache_pool::Nodes;
-use infinicache_redis::{Access, Metrics as RedisMetrics, Server, ServerSettings, SlowLog};
+use infinicache_redis::{
+    Access, LeaderSlot, Metrics as RedisMetrics, Server, ServerSettings, SlowLog,
+};
 use infinicache_socket::{Listener, client_listener::ClientListener, local::LocalListener};
 use infinicache_tiers::TierMetrics;
 use infinicache_wire::Secret;
@@ -31,7 +32,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::info;
 
 pub(crate) use self::gateway::ProxyGateway;
-use self::{local_leader::LeaderSlot, ports::NodePort};
+use self::ports::NodePort;
 pub use self::{
     ports::Ports,
     term::{PoolSummary, Term, TermStatus},

@@ -42,6 +42,7 @@
 //! - `stats`: metrics, `INFO` and the slow log.
 //! - `forwarded`: sessions that come through a front, and their replay after a failover.
 //! - `native`: the `IC.*` commands of smart clients, and the relay.
+//! - `leader_slot`: calls from a gateway in this process, which need no command.
 #![forbid(unsafe_code)]
 
 mod acl;
@@ -50,6 +51,7 @@ mod commands;
 mod dispatch;
 mod error_reply;
 mod forwarded;
+mod leader_slot;
 mod native;
 mod notify;
 mod options;
@@ -64,6 +66,7 @@ mod value;
 pub use stats::slow_log::SlowLog;
 
 pub use crate::{
+    leader_slot::LeaderSlot,
     options::{
         access::{Access, AccessOptions},
         tls::TlsOptions,

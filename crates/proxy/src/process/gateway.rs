@@ -14,13 +14,14 @@ use infinicache_engine::{Budget, HotCache};
 use infinicache_host::{task, watch};
 use infinicache_http::{Announcement, ServerOptions, Store};
 use infinicache_pages::LeaderPages;
+use infinicache_redis::LeaderSlot;
 use infinicache_remote::{LeaderClient, PeerEncryption, ProxyOptions};
 use infinicache_socket::local::LocalPort;
 use infinicache_wire::Secret;
 
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
-use super::{local_leader::LeaderSlot, ports::Ports};
+use super::ports::Ports;
 use crate::{
     config::Config,
     connection_limit::max_http_connections,

@@ -4,6 +4,7 @@ use std::{io, net::SocketAddr, os::fd::AsFd, sync::Arc};
 
 use anyhow::Context;
 use infinicache_pages::LeaderPages;
+use infinicache_redis::LeaderSlot;
 use infinicache_socket::{
     Keepalive, Listener,
     client_listener::ClientListener,
@@ -12,7 +13,6 @@ use infinicache_socket::{
 };
 use tracing::warn;
 
-use super::local_leader::LeaderSlot;
 use crate::{certificate::Certificate, config::Config, gateway::GatewayPorts};
 
 /// The bound client and admin ports. They close when the last clone is dropped.

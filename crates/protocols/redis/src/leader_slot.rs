@@ -12,10 +12,11 @@ use futures_util::future::BoxFuture;
 use infinicache_cache::{SmallLookup, SmallValue};
 use infinicache_engine::{Error, WriteOptions};
 use infinicache_host::runtime_access::RuntimeAccess;
-use infinicache_redis::Server;
 use infinicache_remote::{LocalLeader, LocalLookup, LocalValue};
 use infinicache_wire::{Attributes, WriteId, control::CommitReply, pages::Offsets};
 use parking_lot::RwLock;
+
+use crate::server::Server;
 
 /// The leader in this process. It is empty between terms.
 #[derive(Debug, Default)]
@@ -26,8 +27,7 @@ struct Leader {
     runtime: RuntimeAccess,
 }
 
-/// A guard that empties the slot, and ends the calls in progress.
-pub(super) struct Filled<'a>(&'a LeaderSlot, Arc<Leader>);
+struct Filled<'a>(&'a LeaderSlot, Arc<Leader>);
 
 #[derive(Debug)]
 struct Value {
@@ -36,8 +36,10 @@ struct Value {
 }
 
 impl LeaderSlot {
-    /// Fills the slot with `server`, which belongs to the current runtime.
-    pub(super) fn fill(&self, server: Server) -> Filled<'_> {
+    /// Fills the slot with `server`, which belongs to the current runtime. Dropping the result empties the
+    /// slot, and ends the calls in progress.
+    #[must_use]
+    pub fn fill(&self, server: Server) -> impl Send + use<'_> {
         let leader = Arc::new(Leader {
             server,
             runtime: RuntimeAccess::to_current(),
