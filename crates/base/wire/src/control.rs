@@ -69,7 +69,7 @@ mod command;
 mod verb;
 
 pub use capabilities::{Capabilities, Capability};
-pub use command::{CommandError, ControlCommand};
+pub use command::{CommandError, ControlCommand, TicketOptions};
 pub use verb::Verb;
 
 use std::{collections::BTreeMap, ops::Range};

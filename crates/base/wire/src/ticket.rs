@@ -16,7 +16,6 @@
 
 use std::{fmt, ops::RangeInclusive, str::FromStr, time::Duration};
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -81,15 +80,6 @@ impl FromStr for TicketId {
             secret: secret.parse().map_err(|_| ParseTicketError)?,
         })
     }
-}
-
-/// The options of `IC.COMMIT` that concern tickets.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TicketOptions {
-    /// The secret of the write's ticket and the value's key, if the write is not open yet.
-    pub redeems: Option<(u64, Bytes)>,
-    /// True to ask for a ticket for a similar value.
-    pub wants_next: bool,
 }
 
 /// The reply to `IC.COMMIT`.

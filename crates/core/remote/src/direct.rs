@@ -35,12 +35,13 @@ use infinicache_host::{
 };
 use infinicache_wire::{
     ChunkId, MemberId, Reply, Request, WriteId,
-    control::Route,
+    control::{Opened, Route},
     token::{Permission, Token},
 };
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
+use self::tickets::{TicketClaim, Tickets};
 use crate::{peer::Peer, relay::Relayed};
 
 /// The maximum token lifetime, regardless of what the proxy reports.
@@ -65,7 +66,7 @@ type PeerKey = (String, Option<String>);
 pub(crate) struct Direct {
     peers: Mutex<HashMap<PeerKey, Arc<Peer>>>,
     routes: Mutex<IdMap<(WriteId, Permission), KnownRoutes>>,
-    tickets: Mutex<tickets::Tickets>,
+    tickets: Arc<Tickets>,
     last_early_id: AtomicU64,
     /// How long requests wait for a new connection before they use the relay.
     head_start: Duration,
@@ -180,7 +181,7 @@ impl Direct {
         Arc::new(Self {
             peers: Mutex::default(),
             routes: Mutex::default(),
-            tickets: Mutex::default(),
+            tickets: Arc::default(),
             last_early_id: AtomicU64::new(0),
             head_start,
             must_encrypt,
@@ -408,6 +409,22 @@ impl Direct {
         let peer = Peer::new(address, fingerprint, self.head_start);
         peers.insert(key, peer.clone());
         peer
+    }
+
+    /// See [`Tickets::claim`].
+    pub(crate) fn claim_ticket(&self, bucket: &str, size: u64) -> Option<TicketClaim> {
+        self.tickets
+            .claim(bucket, size, |opened| self.is_linked_to(opened))
+    }
+
+    /// Returns whether all members of a write have an open link. The relay takes no units for a ticket.
+    fn is_linked_to(&self, opened: &Opened) -> bool {
+        let peers = self.peers.lock();
+        opened.routes.len() == opened.members.len()
+            && opened.routes.iter().all(|route| {
+                let peer = peers.get(&(route.address.clone(), route.fingerprint.clone()));
+                peer.is_some_and(|peer| peer.is_linked())
+            })
     }
 }
 

@@ -16,8 +16,6 @@ use infinicache_wire::{
     pages::Offsets,
 };
 
-use crate::leader_client::{LeaderClient, located_value::LocatedValue};
-
 /// The description of a value and its bytes, or `None` if the key has no value.
 pub type LocalLookup = Result<Option<(Located, Arc<dyn LocalValue>)>, Error>;
 
@@ -42,20 +40,4 @@ pub trait LocalLeader: Debug + Send + Sync {
 pub trait LocalValue: Debug + Send + Sync {
     /// Reads `range`. After an error, the caller must locate the value again.
     fn read(&self, range: Range<u64>) -> BoxFuture<'_, Result<Vec<Bytes>, Error>>;
-}
-
-impl LeaderClient {
-    /// Looks up a small value in the leader of this process. Returns `None` if that cannot answer.
-    pub(crate) async fn look_up_locally(
-        &self,
-        key: &[u8],
-        range: &Range<u64>,
-    ) -> Option<Result<Option<LocatedValue>, Error>> {
-        let found = self
-            .local_leader()?
-            .locate(key, range.clone().into())
-            .await?;
-        let local = |(located, value)| LocatedValue::local(self.clone(), located, value);
-        Some(found.and_then(|found| found.map(local).transpose()))
-    }
 }

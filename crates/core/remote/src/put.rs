@@ -7,8 +7,8 @@ use infinicache_engine::{CommitOutcome, Error, Pool, Upload, WriteOptions, uploa
 use infinicache_host::boxed;
 use infinicache_wire::{
     Attributes, Version, WriteId,
-    control::CommitReply,
-    ticket::{TicketId, TicketOptions},
+    control::{CommitReply, TicketOptions},
+    ticket::TicketId,
 };
 
 use crate::{

@@ -9,7 +9,7 @@
 //! Writing:
 //!
 //! - [`pool`], [`writing`]: the steps of a write; [`open`], [`attributes`]: open and abort it;
-//! - [`tickets`]: lets a client send a small value before its write is opened;
+//! - [`tickets`], [`issued_tickets`]: let a client send a small value before its write is opened;
 //! - [`placement`], [`placement_group`], [`copies`]: choose its code and members;
 //! - [`reservation`], [`eviction`], [`room`]: reserve space on them, by evicting or by waiting for growth;
 //! - [`commit`]: completes the chunks, then updates the metadata; [`small`]: does it all in one round trip;
@@ -48,6 +48,7 @@ pub(crate) mod fixture;
 mod flush;
 mod handover;
 pub(crate) mod housekeeping;
+mod issued_tickets;
 mod kept;
 mod kept_room;
 pub(crate) mod key_watch;

@@ -3,7 +3,6 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::{self, Write},
-    net::SocketAddr,
     sync::{
         Arc, Mutex, MutexGuard,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -115,9 +114,9 @@ impl Log {
         self.0.ticketed.lock().expect("lock is not poisoned")
     }
 
-    /// Counts the shortcut in a write on the network, if any. A ticket counts once its value is stored.
-    pub(crate) fn record_write(&self, receiver: SocketAddr, bytes: &[u8]) {
-        match shortcuts::recognize(receiver, bytes) {
+    /// Counts the shortcut in a write to a Redis or S3 port, if any. A ticket counts once its value is stored.
+    pub(crate) fn record_write(&self, bytes: &[u8]) {
+        match shortcuts::recognize(bytes) {
             Some(Shortcut::Ticket { kind, write }) => {
                 _ = self.ticketed().entry(write).or_insert(kind);
             }

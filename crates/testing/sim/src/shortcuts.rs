@@ -1,9 +1,5 @@
 //! Recognizes the requests that save round trips, so that tests can check that random runs reach them.
 
-use std::net::SocketAddr;
-
-use crate::world::{REDIS, S3};
-
 /// The start of a write that is searched. It has the first two commands of a pipeline.
 const HEAD_BYTES: usize = 256;
 
@@ -16,10 +12,7 @@ pub(crate) enum Shortcut {
 }
 
 /// Returns the shortcut that a write of `bytes` begins with. Finds none on encrypted links.
-pub(crate) fn recognize(receiver: SocketAddr, bytes: &[u8]) -> Option<Shortcut> {
-    if ![REDIS, S3].contains(&receiver.port()) {
-        return None;
-    }
+pub(crate) fn recognize(bytes: &[u8]) -> Option<Shortcut> {
     let head = String::from_utf8_lossy(&bytes[..bytes.len().min(HEAD_BYTES)]);
     if let Some((_, id)) = head.split_once("ic-ticket=") {
         return Some(Shortcut::Ticket {

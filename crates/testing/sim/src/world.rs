@@ -142,7 +142,11 @@ impl World {
         let faults = scenario.faults;
         infinicache_socket::simulation::begin(faults == Faults::Often && chance(33));
         let observer = log.clone();
-        tap::start(move |_, receiver, bytes| observer.record_write(receiver, bytes));
+        tap::start(move |_, receiver, bytes| {
+            if [REDIS, S3].contains(&receiver.port()) {
+                observer.record_write(bytes);
+            }
+        });
         let state = WorldState {
             current: vec![None; swarm.names],
             survives_host: scenario.survives_host,

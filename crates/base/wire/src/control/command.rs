@@ -15,7 +15,6 @@ use crate::{
     key_lease::{self, Renewal},
     listing::ListRequest,
     pages::{FetchRequest, FindPage, Offsets, Wanted},
-    ticket::TicketOptions,
     transfers::requests::{WorkerRequest, encode_ranges, parse_ranges},
     write_back::BacklogRequest,
     write_options::{WriteOptions, WriteOptionsError},
@@ -173,6 +172,15 @@ pub enum ControlCommand {
     },
     /// `IC.LINK`: switches the connection to the frame protocol.
     Link,
+}
+
+/// The options of `IC.COMMIT` that concern tickets.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TicketOptions {
+    /// The secret of the write's ticket and the value's key, if the write is not open yet.
+    pub redeems: Option<(u64, Bytes)>,
+    /// True to ask for a ticket for a similar value.
+    pub wants_next: bool,
 }
 
 /// An error from parsing an `IC.*` command.

@@ -15,8 +15,6 @@ use infinicache_wire::{
 };
 use parking_lot::Mutex;
 
-use super::Direct;
-
 /// The most tickets of one client: one for each of ten codes, or for that many concurrent writes. Their
 /// values have no space reserved for a moment, so this also limits those to 32 MiB.
 const MAX_TICKETS: usize = 16;
@@ -29,7 +27,10 @@ const PAUSE: Duration = Duration::from_secs(10);
 
 /// The tickets of one client.
 #[derive(Debug, Default)]
-pub(super) struct Tickets {
+pub(super) struct Tickets(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
     held: Vec<Held>,
     /// The number of writes that will bring a ticket.
     claimed: usize,
@@ -47,18 +48,23 @@ struct Held {
 #[derive(Debug, Default)]
 pub struct TicketClaim {
     /// The client that keeps the next ticket and the bucket that it is for, unless it is passed on.
-    keeper: Option<(Arc<Direct>, String)>,
+    keeper: Option<(Arc<Tickets>, String)>,
     ticket: Option<Ticket>,
     next: Mutex<Option<Ticket>>,
     is_settled: AtomicBool,
 }
 
-impl Direct {
+impl Tickets {
     /// Returns the claim for a write of `size` bytes, unless it should neither use nor request a ticket.
     /// A ticket is used only for the `bucket` that has brought it, because not every bucket takes them.
-    pub(crate) fn claim_ticket(self: &Arc<Self>, bucket: &str, size: u64) -> Option<TicketClaim> {
+    pub(super) fn claim(
+        self: &Arc<Self>,
+        bucket: &str,
+        size: u64,
+        is_usable: impl Fn(&Opened) -> bool,
+    ) -> Option<TicketClaim> {
         let now = clock::now();
-        let mut tickets = self.tickets.lock();
+        let mut tickets = self.0.lock();
         if !(1..=ticket::MAX_BYTES).contains(&size) || tickets.paused_until > Some(now) {
             return None;
         }
@@ -66,7 +72,7 @@ impl Direct {
         let fits = |held: &Held| {
             held.bucket == bucket
                 && held.ticket.sizes.contains(&size)
-                && self.is_linked_to(&held.ticket.opened)
+                && is_usable(&held.ticket.opened)
         };
         let ticket = tickets
             .held
@@ -83,16 +89,6 @@ impl Direct {
             next: Mutex::default(),
             is_settled: false.into(),
         })
-    }
-
-    /// Returns whether all members of a write have an open link. The relay takes no units for a ticket.
-    fn is_linked_to(&self, opened: &Opened) -> bool {
-        let peers = self.peers.lock();
-        opened.routes.len() == opened.members.len()
-            && opened.routes.iter().all(|route| {
-                let peer = peers.get(&(route.address.clone(), route.fingerprint.clone()));
-                peer.is_some_and(|peer| peer.is_linked())
-            })
     }
 }
 
@@ -120,7 +116,7 @@ impl Drop for TicketClaim {
             return;
         };
         let now = clock::now();
-        let mut tickets = keeper.tickets.lock();
+        let mut tickets = keeper.0.lock();
         tickets.claimed -= 1;
         tickets.held.extend(self.take_next().map(|ticket| Held {
             ticket,

@@ -1,6 +1,7 @@
 //! Locates values, and releases their read leases.
 
 use std::{
+    ops::Range,
     sync::{Arc, atomic::AtomicBool},
     time::{Duration, UNIX_EPOCH},
 };
@@ -25,6 +26,20 @@ use crate::{
 };
 
 impl LeaderClient {
+    /// Looks up a small value in the leader of this process. Returns `None` if that cannot answer.
+    pub(crate) async fn look_up_locally(
+        &self,
+        key: &[u8],
+        range: &Range<u64>,
+    ) -> Option<Result<Option<LocatedValue>, Error>> {
+        let found = self
+            .local_leader()?
+            .locate(key, range.clone().into())
+            .await?;
+        let local = |(located, value)| LocatedValue::local(self.clone(), located, value);
+        Some(found.and_then(|found| found.map(local).transpose()))
+    }
+
     /// Locates a value for reading.
     pub async fn locate(&self, key: &[u8]) -> Result<Option<LocatedValue>, Error> {
         self.locate_by(key, self.direct().is_some(), false).await
@@ -115,7 +130,7 @@ impl LocatedValue {
     }
 
     /// Like [`Self::new`], for a value that the leader in this process has found.
-    pub(crate) fn local(
+    fn local(
         proxy: LeaderClient,
         located: Located,
         value: Arc<dyn LocalValue>,

@@ -10,8 +10,11 @@ use infinicache_erasure::UNIT_MAX;
 use infinicache_host::{boxed, clock, task};
 use infinicache_wire::{
     Attributes, MemberId, Version, WriteId,
-    control::{Capabilities, Capability, CommitReply, ControlCommand, Opened, Placed, PoolStatus},
-    ticket::{Committed, Ticket, TicketOptions},
+    control::{
+        Capabilities, Capability, CommitReply, ControlCommand, Opened, Placed, PoolStatus,
+        TicketOptions,
+    },
+    ticket::{Committed, Ticket},
     token::Permission,
 };
 use tokio::sync::oneshot;

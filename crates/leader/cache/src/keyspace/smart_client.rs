@@ -10,10 +10,10 @@ use infinicache_parking::parked_record;
 use infinicache_read_through::implied_attributes;
 use infinicache_wire::{
     Attributes, MemberId, Version, WriteId,
-    control::{CommitReply, Located, Opened, Placed, PoolStatus},
+    control::{CommitReply, Located, Opened, Placed, PoolStatus, TicketOptions},
     front::ValueReference,
     pages::{Offsets, PagedReference, Wanted},
-    ticket::{Committed, TicketId, TicketOptions},
+    ticket::{Committed, TicketId},
     token::Permission,
     write_back::{BacklogReply, BacklogRequest},
 };

@@ -17,9 +17,9 @@ use tracing::debug;
 
 use super::{
     delete::Deletes,
+    issued_tickets::Tickets,
     placement::{Placement, in_turn::Position},
     reservation::Reservations,
-    tickets::Tickets,
 };
 use crate::{
     capacity::{

@@ -1,6 +1,6 @@
 //! Issues [tickets](infinicache_wire::ticket), and opens their writes.
 
-use std::{collections::BTreeMap, sync::Arc, time::Instant};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use infinicache_engine::Error;
@@ -12,51 +12,13 @@ use infinicache_wire::{
     ticket::{self, Ticket, TicketId},
     token::Permission,
 };
-use parking_lot::Mutex;
 
-use super::Objects;
+use super::{Objects, issued_tickets::Issued};
 use crate::{
     capacity::open_writes::{OpenWrite, ReserveMode},
     gc_queue::{GcQueue, GcTask},
     keys::database::Database,
 };
-
-/// The most unused tickets: all 16 of each of 4,096 clients, in 10 MiB. Further clients get none.
-const MAX_TICKETS: usize = 1 << 16;
-
-/// The unused tickets, in the order of their IDs and so of their expiry.
-#[derive(Debug, Default)]
-pub(super) struct Tickets(Mutex<BTreeMap<WriteId, Issued>>);
-
-#[derive(Debug)]
-struct Issued {
-    secret: u64,
-    code: Code,
-    members: Vec<MemberId>,
-    expires_at: Instant,
-}
-
-impl Tickets {
-    /// Records a ticket, and returns whether there was room for it.
-    fn insert(&self, write: WriteId, issued: Issued) -> bool {
-        let mut all = self.0.lock();
-        let now = clock::now();
-        while let Some(oldest) = all
-            .first_entry()
-            .filter(|entry| entry.get().expires_at <= now)
-        {
-            oldest.remove();
-        }
-        all.len() < MAX_TICKETS && all.insert(write, issued).is_none()
-    }
-
-    fn take(&self, id: TicketId) -> Option<Issued> {
-        let mut all = self.0.lock();
-        all.get(&id.write)
-            .filter(|issued| issued.secret == id.secret && clock::now() < issued.expires_at)?;
-        all.remove(&id.write)
-    }
-}
 
 /// The units that a client may have sent for a ticket. Dropping this frees them.
 struct SentUnits<'a> {
@@ -171,8 +133,7 @@ impl Objects {
     /// Frees the units of a ticket that its client will not redeem.
     pub fn cancel_ticket(&self, write: WriteId) {
         let writes = &self.shared.writes;
-        let issued = writes.tickets.0.lock().remove(&write);
-        if let Some(Issued { members, .. }) = issued {
+        if let Some(Issued { members, .. }) = writes.tickets.cancel(write) {
             drop(SentUnits {
                 reclaimer: &writes.reclaimer,
                 write,

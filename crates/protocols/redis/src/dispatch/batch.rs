@@ -2,11 +2,26 @@
 
 use bytes::Bytes;
 use infinicache_host::hash::HashMap;
+use infinicache_resp::Command;
 
-use crate::table::spec::Spec;
+use crate::table::spec::{Spec, ValueVerb, Verb, arity_allows};
 
 /// Maximum number of commands in a batch.
 const MAX_COMMANDS: usize = 64;
+
+/// Returns the verb of a command that needs only the keyspace, or `None` for other commands.
+pub(super) fn verb(spec: &Spec) -> Option<ValueVerb> {
+    match spec.verb {
+        Verb::Values(verb) => Some(verb),
+        _ => None,
+    }
+}
+
+/// Returns whether a command names keys, has a valid arity and has been fully received.
+pub(super) fn is_on_keys(spec: &Spec, command: &Command) -> bool {
+    let has_keys = spec.keys.among(&command.args).next().is_some();
+    has_keys && command.large.is_none() && arity_allows(spec.arity, command.count)
+}
 
 /// The keys that the commands of a batch access.
 #[derive(Debug, Default)]

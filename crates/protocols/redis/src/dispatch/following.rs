@@ -9,8 +9,7 @@ use infinicache_resp::{Command, MemoryClaim};
 
 use super::{
     admission,
-    batch::Batch,
-    pipeline::{is_on_keys, verb},
+    batch::{Batch, is_on_keys, verb},
 };
 use crate::{
     commands::strings::set,

@@ -25,6 +25,7 @@ use redis_protocol::resp2::types::BytesFrame;
 use super::{
     admission,
     admission::Caller,
+    batch::{is_on_keys, verb},
     following::{Following, Received},
     large_keys,
     outcome::{Done, Outcome, ToSend, start_window},
@@ -38,7 +39,7 @@ use crate::{
     error_reply::ErrorReply,
     session::{RedisSession, reply::Flow},
     stats::record::{CommandRecord, CommandResult},
-    table::spec::{Spec, ValueVerb, Verb, arity_allows},
+    table::spec::{Spec, ValueVerb},
     value::read::{Found, Readable, Reading, read_to_end},
 };
 
@@ -57,20 +58,6 @@ enum Begun<'a> {
     Write(Set<'a>),
     /// Any other command that needs only the keyspace.
     Other(&'a Spec, ValueVerb, &'a [Bytes]),
-}
-
-/// Returns the verb of a command that needs only the keyspace, or `None` for other commands.
-pub(crate) fn verb(spec: &Spec) -> Option<ValueVerb> {
-    match spec.verb {
-        Verb::Values(verb) => Some(verb),
-        _ => None,
-    }
-}
-
-/// Returns whether a command names keys, has a valid arity and has been fully received.
-pub(super) fn is_on_keys(spec: &Spec, command: &Command) -> bool {
-    let has_keys = spec.keys.among(&command.args).next().is_some();
-    has_keys && command.large.is_none() && arity_allows(spec.arity, command.count)
 }
 
 /// Runs the part of a command that needs no node.
