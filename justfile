@@ -51,7 +51,7 @@ seeds COUNT="1000" *FILTERS:
     cargo test -p infinicache-sim --profile simulation --test seeds -- --include-ignored --skip same_seed {{FILTERS}}
 
 # Measure the figures of docs/reference/performance.md, except those of measure-hosts; scaling and failover need root
-measure: measure-valkey measure-origin measure-revalidation measure-s3 measure-caches measure-multipart measure-mirrors measure-python measure-saves measure-mooncake measure-fills measure-write-back measure-encryption measure-eviction
+measure: measure-valkey measure-origin measure-revalidation measure-s3 measure-caches measure-multipart measure-mirrors measure-python measure-saves measure-mooncake measure-fills measure-files measure-write-back measure-encryption measure-eviction
 
 # Compare with Valkey: speed, memory and scaling; also failover times
 measure-valkey *ARGUMENTS:
@@ -111,6 +111,12 @@ measure-mooncake *ARGUMENTS: rivals
 measure-fills *ARGUMENTS:
     cargo build --release --locked
     benchmarks/fills target/release/infinicache {{ARGUMENTS}}
+
+# Measure the CPU time of many small files
+measure-files *ARGUMENTS:
+    cargo build --release --locked
+    scripts/build-python --release
+    benchmarks/files target/release/infinicache --package target/python {{ARGUMENTS}}
 
 # Compare the Python package with the Rust library and the Run:ai model streamer
 measure-python *ARGUMENTS: tools
