@@ -77,10 +77,11 @@ class PoorEtags(ScriptedCase):
                     key = f"{number}/{next(iter(change))}"
                     self.headers = {"etag": etag, "last-modified": MONDAY, "x-amz-version-id": "first"}
                     self.origin.put(key, b"old")
-                    self.assertEqual(self.get(key), b"old")
+                    # The later reads find the bytes on the nodes. boto3 verifies the checksum of each.
+                    self.assertEqual([self.get(key) for _ in range(3)], [b"old"] * 3)
                     self.origin.put(key, b"new")
                     self.headers |= change
-                    self.assertEqual(self.get(key), b"new")
+                    self.assertEqual([self.get(key) for _ in range(3)], [b"new"] * 3)
 
     def test_change_within_the_second_of_the_first_read_shows(self) -> None:
         self.start(",survive=nodes,revalidate-after=0s")
@@ -112,11 +113,19 @@ class PoorEtags(ScriptedCase):
                 self.headers = {"etag": own, "last-modified": MONDAY}
                 self.origin.put(key, b"old")
                 etag = self.s3.list_objects_v2(Bucket="ckpt", Prefix=key)["Contents"][0]["ETag"]
-                self.assertEqual(self.get(key, IfMatch=etag), b"old")
+                self.assertEqual([self.get(key, IfMatch=etag) for _ in range(3)], [b"old"] * 3)
                 self.origin.put(key, b"new")
                 self.headers["last-modified"] = SUNDAY
                 with self.fails("PreconditionFailed"):
                     self.get(key, IfMatch=etag)
+
+    def test_if_match_finds_the_successor_of_a_small_cached_object(self) -> None:
+        self.start(",survive=nodes,revalidate-after=never")
+        self.origin.put("a", b"old")
+        self.assertEqual([self.get("a") for _ in range(3)], [b"old"] * 3)
+        self.origin.put("a", b"new")
+        etag = self.minio.s3.head_object(Bucket=self.origin.bucket, Key="a")["ETag"]
+        self.assertEqual(self.get("a", IfMatch=etag), b"new")
 
     def test_flushed_object_gives_way_to_its_replacement(self) -> None:
         self.start(",survive=nodes,revalidate-after=0s")

@@ -105,9 +105,7 @@ pub(crate) async fn find(
     let missing = || S3Error::NO_SUCH_KEY.with_detail("Key", key);
     let object = services.find(bucket, key, expected.clone()).await?;
     let object = object.ok_or_else(missing)?;
-    let record = object.located().record.as_ref();
-    let is_external = record.is_some_and(|record| record.source().is_external());
-    let Some(wanted) = conditions.if_match.filter(|_| is_external) else {
+    let Some(wanted) = conditions.if_match.filter(|_| is_external(&object)) else {
         return Ok(object);
     };
     let has_wanted_etag = |object: &Object| {
@@ -140,6 +138,15 @@ pub(crate) async fn find(
             None => object,
         },
     )
+}
+
+/// Returns whether an origin may have a later version of `object`.
+fn is_external(object: &Object) -> bool {
+    match &object.located().record {
+        Some(record) => record.source().is_external(),
+        // An object of one cached page is located like a plain value.
+        None => object.located().has_origin && !write_back::is_unflushed(object),
+    }
 }
 
 /// Returns the ETag that a store's listings give `object`. With some stores it is not the object's own.

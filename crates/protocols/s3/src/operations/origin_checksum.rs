@@ -31,12 +31,8 @@ pub(crate) async fn add(call: &Call, object: Object) -> Object {
     // The same bytes can be written again with another algorithm.
     let modified = metadata::modified(attributes, located.version);
     // Other bytes can have the same ETag and time.
-    let validator = located
-        .record
-        .as_ref()
-        .and_then(|record| record.validator.as_deref());
-    let validator = validator.unwrap_or_default();
-    let id = VersionId::new(&key.stored_key, &format!("{etag} {modified} {validator}"));
+    let version = located.version;
+    let id = VersionId::new(&key.stored_key, &format!("{etag} {modified} {version:?}"));
     let fetching = key
         .origin
         .down_until()
