@@ -201,6 +201,9 @@ impl Keyspace {
             .then(|| self.objects.find_write(write))
             .flatten();
         let key = open.map(|open| open.object_key().bytes.to_vec());
+        // A client that overwrites will probably do so again. Only `IC.OPEN` knows the key, and so can choose
+        // the members of the old value, which spares them an exchange for its delete.
+        let key = key.filter(|key| self.objects.peek(key).is_none());
         let reply = self.commit_write(write, size, options, attributes).await;
         // A gateway cannot abort it, because it does not know whether its client's ticket was genuine.
         if reply.is_err() && tickets.redeems.is_some() {

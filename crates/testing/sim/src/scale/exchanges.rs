@@ -79,7 +79,7 @@ const EXPECTED: &[(Via, Operation, usize, Counts)] = &[
     (S3(Leader), Overwrite, 1024, [2, 2, 1, 24]),
     (S3(Leader), Get, 1024, [2, 1, 1, 10]),
     (S3(Front), Put, 1, [2, 1, 2, 9]),
-    (S3(Front), Overwrite, 1, [3, 1, 3, 12]),
+    (S3(Front), Overwrite, 1, [3, 1, 2, 12]),
     (S3(Front), Get, 1, [2, 1, 1, 2]),
     (S3(Front), Put, 100, [2, 1, 2, 18]),
     (S3(Front), Overwrite, 100, [3, 1, 4, 27]),
@@ -370,9 +370,9 @@ async fn measure_all(cluster: Tapped) -> Vec<Counts> {
 fn requests_have_their_round_trips_messages_and_frames() {
     let mut table = String::new();
     let mut mismatches = 0;
-    for ((via, operation, kib, expected), counts) in
-        EXPECTED.iter().zip(Tapped::run("", measure_all))
-    {
+    // The scrubber's frames would count for whichever request they meet.
+    let measured = Tapped::run("--scrub-bytes-per-second=0", measure_all);
+    for ((via, operation, kib, expected), counts) in EXPECTED.iter().zip(measured) {
         write!(table, "\n    ({via:?}, {operation:?}, {kib}, {counts:?}),").unwrap();
         if counts != *expected {
             mismatches += 1;

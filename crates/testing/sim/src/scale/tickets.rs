@@ -48,7 +48,8 @@ async fn client_with_ticket(cluster: &Tapped, server: SocketAddr) -> (Client, Ti
     client.put("wide", vec![1; 1 << 20]).await.unwrap();
     sleep(SETTLE_TIME).await;
     cluster.take_writes();
-    client.put("first", value()).await.unwrap();
+    let new_key = format!("first-{:?}", infinicache_host::clock::now());
+    client.put(new_key, value()).await.unwrap();
     let writes = cluster.take_writes();
     let reply = writes.iter().find(|write| write.mentions("\"ticket\":"));
     let reply = String::from_utf8_lossy(&reply.expect("the commit brings a ticket").bytes);
@@ -142,6 +143,17 @@ fn ticket_needs_its_secret_and_works_once() {
 }
 
 #[test]
+fn overwrite_brings_no_ticket() {
+    Tapped::run("", |cluster| async move {
+        let (client, ticket) = client_with_ticket(&cluster, leader_port(&cluster).await).await;
+        client.put("wide", value()).await.unwrap();
+        let writes = cluster.take_writes();
+        assert!(!writes.iter().any(|write| write.mentions("\"ticket\":")));
+        assert_eq!(stored(&cluster, "wide").await.write, ticket.opened.write);
+    });
+}
+
+#[test]
 fn ticket_neither_commits_nor_aborts_an_open_write() {
     Tapped::run("", |cluster| async move {
         let mut owner = Redis::connect(leader_port(&cluster).await).await.unwrap();
@@ -216,7 +228,7 @@ fn ticket_ends_with_its_leader() {
         assert_refused(&cluster, ticket.id()).await;
 
         // Without a connection, the client would not try its ticket.
-        assert!(client.exists("first").await.unwrap());
+        assert!(client.exists("wide").await.unwrap());
         client.put("key", value()).await.unwrap();
         assert!(stored(&cluster, "key").await.write.epoch > ticket.opened.write.epoch);
     });
