@@ -10,6 +10,7 @@ mod cursor;
 mod extent_batch;
 mod key_leases;
 mod listing;
+pub(crate) mod locate;
 mod prefix_listing;
 mod remote_pages;
 pub(crate) mod small_objects;

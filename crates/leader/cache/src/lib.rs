@@ -41,8 +41,9 @@ pub use crate::{
     keyspace::{
         ClearScope, Keyspace, ScriptTurn, SetOutcome, Upload, ValueInfo,
         connection_resources::ConnectionResources,
+        locate::Location,
         small_objects::{SmallLookup, SmallValue},
-        smart_client::{Location, WriteTarget},
+        smart_client::WriteTarget,
     },
     policies::Policies,
     status::Usage,

@@ -113,7 +113,7 @@ impl<'a> Codes<'a> {
 
     /// Returns the code that `object` would have at full width, or `None` if it is not in memory.
     fn full(&self, object: &Object) -> Option<Code> {
-        let is_in_memory = !object.residence.is_parked() && object.residence.level() == 0;
+        let is_in_memory = object.residence.level_on_nodes() == Some(NodeClass::Memory.level());
         let full = is_in_memory.then(|| {
             self.cache
                 .objects

@@ -120,7 +120,7 @@ impl ClassSize {
 fn widest(cache: &Maintenance, class: NodeClass) -> usize {
     let mut widest = 0;
     cache.objects.for_each(|object| {
-        if !object.residence.is_parked() && object.residence.level() == class.level() {
+        if object.residence.level_on_nodes() == Some(class.level()) {
             widest = widest.max(object.code().width());
         }
     });

@@ -184,12 +184,11 @@ impl Metadata {
 
     /// Returns whether `object` is in a journal, or is an extent that one lists.
     pub(crate) fn is_kept_by_journal(&self, object: &Object) -> bool {
-        let heads = object.as_extent().map(|extent| extent.heads());
         // By its key, because the head of a list is dead for a moment while it is rewritten.
         let is_entry = |head: &Arc<Object>| {
             head.role().is_journal() && self.catalog.peek(head.key()).is_some()
         };
-        (object.role().is_journal() || heads.iter().flatten().flatten().any(is_entry))
+        (object.role().is_journal() || object.heads().iter().flatten().any(is_entry))
             && !fail_point("journal_is_kept")
     }
 

@@ -89,8 +89,9 @@ fn destination(cache: &Parking, object: &Object, round: Duration) -> Option<Node
         Some(object.stored_size()),
         object.reference_bit(),
     );
-    let is_hot = object.residence.level() > 0 && used.is_set() && used.idle() <= round + RECENT;
-    if object.residence.is_parked() || !is_hot && !cache.shared.policies.overrides_placement(key) {
+    let is_hot =
+        object.residence.level_on_nodes()? > 0 && used.is_set() && used.idle() <= round + RECENT;
+    if !is_hot && !cache.shared.policies.overrides_placement(key) {
         return None;
     }
     let (class, first) = (

@@ -83,7 +83,7 @@ impl Parking {
         let found = self.objects.find(object.key());
         self.objects.until_logged(object.key()).await?;
         let is_elsewhere = match &found {
-            Some(ObjectRef(it)) => it.residence.is_parked() || it.origin_record().is_some(),
+            Some(ObjectRef(it)) => it.is_outside(),
             None => self.shared.policies.has_origin(object.key()),
         };
         if is_elsewhere || self.objects.check_open().is_err() {

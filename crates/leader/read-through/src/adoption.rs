@@ -30,11 +30,7 @@ pub(crate) async fn adopt(
     // If this fails, the object is served with a head that only this leader has, until a retry.
     heads::commit_listing(held, &origin).await;
     let is_pinned = held.objects.is_pinned(&origin.key);
-    let gaps = || {
-        held.objects
-            .gaps(&origin, &(0..origin.record.size), |_| true)
-    };
-    if is_pinned && !gaps().is_empty() {
+    if is_pinned && !held.objects.has_range(&origin, &(0..origin.record.size)) {
         held.shared.uncached_pinned_writes.fetch_add(1, Relaxed);
     }
     origin

@@ -46,12 +46,6 @@ pub enum RemotePage {
     Relayed(u64),
 }
 
-/// Returns how many bytes of `range` are not cached.
-pub(crate) fn missing_bytes(cache: &ReadThrough, origin: &OriginRecord, range: &Range<u64>) -> u64 {
-    let gaps = cache.objects.gaps(origin, range, |_| true);
-    gaps.iter().map(|gap| gap.end - gap.start).sum()
-}
-
 /// Returns a stored page, and counts an access. Evicts it instead if it has little parity and none of
 /// its nodes responds, because the origin is then the faster way.
 fn find_stored(cache: &ReadThrough, record: &OriginRecord, index: u64) -> Option<ObjectRef> {

@@ -33,11 +33,7 @@ impl ReadThrough {
     /// `None` if the leader knows no such object.
     pub fn missing_ranges(&self, database: Database, key: &[u8]) -> Option<Vec<Range<u64>>> {
         let origin = self.shared.records.current(&database.encode(key))?;
-        let is_on_nodes = |page: &Object| !page.residence.is_parked();
-        let missing = self
-            .objects
-            .gaps(&origin, &(0..origin.record.size), is_on_nodes);
-        Some(missing)
+        Some(self.objects.missing_on_nodes(&origin))
     }
 
     /// Returns whether each byte of the current version of a paged object is on the nodes or parked.
@@ -58,9 +54,7 @@ impl ReadThrough {
                     .values()
                     .any(|lease| lease.until.is_none_or(|until| clock::now() < until))
         };
-        let gaps = self.objects.gaps(record, &(0..record.record.size), |page| {
-            !page.residence.is_parked()
-        });
+        let gaps = self.objects.missing_on_nodes(record);
         Warming {
             missing: gaps.iter().map(|gap| gap.end - gap.start).sum(),
             is_running,

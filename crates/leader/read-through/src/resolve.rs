@@ -15,7 +15,7 @@ use infinicache_wire::pages::Offsets;
 
 use crate::{
     download, fill, heads,
-    origin_pages::{OriginPages, missing_bytes},
+    origin_pages::OriginPages,
     origin_source::{OriginSource, busy_keys::Change},
     read_through::ReadThrough,
     revalidation::{self, Freshness},
@@ -111,7 +111,7 @@ impl ReadThrough {
         range: Range<u64>,
     ) -> Result<Option<ObjectReader>, ReadError> {
         let ObjectRef(object) = found;
-        if object.origin_record().is_some() || object.residence.is_parked() {
+        if object.is_outside() {
             return self.read_pages(caller, found, range).await;
         }
         let read = caller.read(found, range.clone()).await;
@@ -188,7 +188,8 @@ impl ReadThrough {
             has_started_pass: false.into(),
         };
         // Fail before the first byte if the read is certain to fail later.
-        let is_doomed = !download::is_repeatable(record) && missing_bytes(self, record, &range) > 0;
+        let is_doomed =
+            !download::is_repeatable(record) && self.objects.missing_bytes(record, &range) > 0;
         let chunks = if is_doomed {
             futures_util::stream::iter([Err(PageError::Changed)]).boxed()
         } else {
@@ -279,7 +280,7 @@ impl ReadThrough {
 
     /// Returns whether `range` of an origin's object was cached before the lookup that found it.
     pub fn is_hit(&self, record: &OriginRecord, range: &Range<u64>) -> bool {
-        record.uncounted.load(Relaxed) == 0 && missing_bytes(self, record, range) == 0
+        record.uncounted.load(Relaxed) == 0 && self.objects.missing_bytes(record, range) == 0
     }
 
     /// Counts a read of an origin's object, and returns whether it is a hit.
@@ -287,8 +288,10 @@ impl ReadThrough {
         let length = range.end - range.start;
         // The lookup's download may be stored by now, but it was not when the client asked.
         let downloaded = record.uncounted.swap(0, Relaxed).min(length);
-        let missing =
-            downloaded + missing_bytes(self, record, &(range.start + downloaded..range.end));
+        let missing = downloaded
+            + self
+                .objects
+                .missing_bytes(record, &(range.start + downloaded..range.end));
         self.shared.metrics.read(length, missing);
         if let Some(counters) = self.shared.collections.of(&record.key) {
             counters.read(length, missing);

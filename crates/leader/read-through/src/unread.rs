@@ -51,7 +51,7 @@ impl<'a> UnreadSweep<'a> {
     /// Considers an object that has not been used for `idle`. Returns whether it was dropped.
     pub fn visit(&mut self, object: &Arc<Object>, idle: Duration) -> bool {
         // The key of an extent can be in the database of uploads, or from before a rename.
-        let owner = object.as_extent().and_then(|extent| extent.owners().pop());
+        let owner = object.owners().pop();
         let key = owner.as_ref().map_or(object.key(), |owner| &owner.key[..]);
         let is_dropped = self.drop_if_unread(object, key, idle);
         if !is_dropped
@@ -71,10 +71,7 @@ impl<'a> UnreadSweep<'a> {
     fn drop_if_unread(&mut self, object: &Arc<Object>, key: &[u8], idle: Duration) -> bool {
         let is_mirrored = Database::of(key) == Database::MIRRORS;
         let is_droppable = match self.retention.worth(object) {
-            Worth::Refetchable => {
-                !self.cache.objects.may_be_pinned(object)
-                    && object.as_extent().is_none_or(|extent| !extent.is_listed())
-            }
+            Worth::Refetchable => !self.cache.objects.may_be_pinned(object) && !object.is_listed(),
             Worth::Value => is_mirrored,
             Worth::Kept => false,
         };

@@ -64,10 +64,7 @@ impl Inquiry<'_> {
             return true;
         };
         let mut objects = vec![key.encode()];
-        if let Some(list) = head.extents() {
-            let slices = list.slices(0..list.size(), usize::MAX);
-            objects.extend(slices.iter().map(|slice| slice.extent.key().clone()));
-        }
+        objects.extend(head.extent_keys());
         obstacle(self.cache, self.backlog, 0, &objects).is_some()
     }
 }

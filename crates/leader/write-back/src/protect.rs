@@ -119,10 +119,10 @@ fn survey(cache: &WriteBack, backlog: &Backlog) -> Vec<Weak<Object>> {
 /// Returns the head of an entry and its extents.
 fn objects_of(cache: &WriteBack, key: &EntryKey) -> Vec<Arc<Object>> {
     let head = cache.objects.stored(&key.encode());
-    let list = head.as_ref().and_then(|head| head.extents());
-    let slices = list.map(|list| list.slices(0..list.size(), usize::MAX));
-    let slices = slices.into_iter().flatten();
-    let extents = slices.filter_map(|slice| cache.objects.stored(slice.extent.key()));
+    let keys = head
+        .as_ref()
+        .map_or_else(Vec::new, |head| head.extent_keys());
+    let extents = keys.iter().filter_map(|key| cache.objects.stored(key));
     extents.chain(head).collect()
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use infinicache_engine::{Error, WriteOptions};
 use infinicache_objects::{ExtentList, Object, Objects};
 use infinicache_wire::{Attributes, Expiry, Version};
@@ -63,13 +64,8 @@ pub(crate) async fn store_name(
 /// Returns the object of an entry, unless that or any of its bytes are lost.
 pub(crate) fn intact(cache: &WriteBack, key: &EntryKey) -> Option<Arc<Object>> {
     let object = cache.entry_object(key)?;
-    let slices = object
-        .extents()
-        .map(|it| it.slices(0..key.size, usize::MAX));
-    let mut extents = slices.iter().flatten().map(|it| it.extent.key());
-    extents
-        .all(|it| cache.objects.stored(it).is_some())
-        .then_some(object)
+    let is_stored = |key: &Bytes| cache.objects.stored(key).is_some();
+    object.extent_keys().iter().all(is_stored).then_some(object)
 }
 
 /// Returns whether all members are leaving, so that none takes new chunks.

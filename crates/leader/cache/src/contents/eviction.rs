@@ -6,7 +6,7 @@
 use std::sync::{Arc, Weak};
 
 use infinicache_host::hash::IdMap;
-use infinicache_objects::{Database, Object, Retention, Worth, page_key};
+use infinicache_objects::{Database, Object, Retention, Worth};
 use infinicache_wire::Version;
 
 use super::selection::Selection;
@@ -71,7 +71,7 @@ impl Eviction<'_> {
             return;
         } else if object.has_origin_bytes() {
             // An extent may also be part of a copy that exists nowhere else.
-            if !is_refetchable || object.as_extent().is_some_and(|extent| extent.is_listed()) {
+            if !is_refetchable || object.is_listed() {
                 return;
             }
             self.cache.objects.discard(object, "evicted")
@@ -89,7 +89,7 @@ impl Eviction<'_> {
     fn is_selected(&mut self, object: &Object) -> bool {
         let selection = self.selection;
         let database = Database::of(object.key());
-        match page_key::owner(object.key()) {
+        match object.page_owner() {
             Some(owner) if database == Database::MIRRORS => {
                 *self.files.entry(owner.id).or_insert_with(|| {
                     self.cache
@@ -101,10 +101,9 @@ impl Eviction<'_> {
             }
             Some(owner) => selection.key(database, owner.key).is_some(),
             // Not by its own key, which is outdated after a rename.
-            None if let Some(extent) = object.as_extent() => {
-                let mut owners = extent.owners().into_iter();
-                object.has_origin_bytes()
-                    && owners.any(|owner| selection.stored(&owner.key).is_some())
+            None if object.has_origin_bytes() => {
+                let mut owners = object.owners().into_iter();
+                owners.any(|owner| selection.stored(&owner.key).is_some())
             }
             None => {
                 self.cache.objects.is_visible(object) && selection.stored(object.key()).is_some()

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use infinicache_host::hash::{HashMap, IdMap};
-use infinicache_objects::{Database, Object, Retention, page_key};
+use infinicache_objects::{Database, Object, Retention};
 use infinicache_read_through::stored_model_bytes;
 use infinicache_wire::{
     Version,
@@ -70,7 +70,7 @@ impl<'a> ModelSums<'a> {
     /// Counts an object of the mirrors' database.
     pub(super) fn visit(&mut self, object: &Object) {
         let is_wanted = self.selection.model_access() != ModelAccess::Nothing;
-        let Some(owner) = page_key::owner(object.key()).filter(|_| is_wanted) else {
+        let Some(owner) = object.page_owner().filter(|_| is_wanted) else {
             return;
         };
         let known = self.places.get(&owner.id).copied();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use infinicache_host::hash::{HashMap, HashSet, IdMap};
-use infinicache_objects::{Database, Object, Retention, page_key};
+use infinicache_objects::{Database, Object, Retention};
 use infinicache_read_through::Collection;
 use infinicache_wire::{
     Version,
@@ -64,7 +64,7 @@ impl<'a> PrefixSums<'a> {
     }
 
     pub(super) fn visit(&mut self, object: &Object) {
-        let page = page_key::owner(object.key());
+        let page = object.page_owner();
         let key = match &page {
             Some(owner) => self.selection.key(Database::of(object.key()), owner.key),
             None if object.is_internal() => None,

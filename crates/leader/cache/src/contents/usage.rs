@@ -91,9 +91,7 @@ pub(super) fn of_extents(cache: &Cache, origin: &OriginRecord, retention: &Reten
     };
 
     let size = origin.record.size;
-    let gaps = cache
-        .objects
-        .gaps(origin, &(0..size), |page| !page.residence.is_parked());
+    let gaps = cache.objects.missing_on_nodes(origin);
     let missing: u64 = gaps.iter().map(|gap| gap.end - gap.start).sum();
     let pages = origin
         .page_keys()

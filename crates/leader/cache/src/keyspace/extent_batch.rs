@@ -5,7 +5,7 @@ use std::ops::Range;
 use infinicache_objects::{Layout, ObjectRef, OriginRecord};
 use infinicache_wire::control::{ExtentBatch, StoredExtent};
 
-use super::Keyspace;
+use super::{Keyspace, locate::Readable};
 
 /// The number of extents in the reply to a lookup, whose caller may never read them.
 const FIRST_BATCH: usize = 8;
@@ -104,7 +104,9 @@ impl Keyspace {
         StoredExtent {
             range,
             skip,
-            located: self.location(object, None, None, direct).located,
+            located: self
+                .location(&Readable::of_page(object), None, direct)
+                .located,
         }
     }
 }

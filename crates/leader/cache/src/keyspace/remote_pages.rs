@@ -16,7 +16,7 @@ use infinicache_write_back::value_key;
 
 use super::{
     Keyspace, connection_resources::ConnectionResources, extent_batch::NEXT_BATCH,
-    smart_client::RESERVE_MODE,
+    locate::Readable, smart_client::RESERVE_MODE,
 };
 
 /// The rest of a lone read from which workers help with it: more than its own read-ahead covers.
@@ -72,7 +72,10 @@ impl Keyspace {
                     ..=1 => None,
                     _ => owned.owned.lease_read(&page),
                 };
-                PageReply::Stored(self.location(&page, None, lease, request.direct).located)
+                PageReply::Stored(
+                    self.location(&Readable::of_page(&page), lease, request.direct)
+                        .located,
+                )
             }
             RemotePage::Missing(lease) => PageReply::Missing(lease.map(|lease| {
                 let lease = self.features.page_leases.grant(lease);

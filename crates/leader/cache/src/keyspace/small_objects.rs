@@ -7,16 +7,16 @@ use std::{
 };
 
 use bytes::Bytes;
-use infinicache_engine::{Error, Holders, WriteOptions};
+use infinicache_engine::{Error, WriteOptions};
 use infinicache_host::boxed;
-use infinicache_objects::{Layout, Object, ObjectRef, Objects, ValueReader};
+use infinicache_objects::{Object, ObjectRef, Objects, ValueReader};
 use infinicache_wire::{
     Attributes, WriteId,
     control::{CommitReply, Located},
     pages::Offsets,
 };
 
-use super::{Keyspace, SetOutcome, smart_client::Location};
+use super::{Keyspace, SetOutcome, locate::Location};
 
 /// The bytes of a value of one stripe. This does not keep them on the nodes.
 #[derive(Debug)]
@@ -33,11 +33,6 @@ pub enum SmallLookup {
     Declined,
 }
 
-/// Returns whether a read of `object` is one exchange with its nodes.
-fn is_one_stripe(object: &ObjectRef) -> bool {
-    matches!(object.0.layout(), Layout::Whole) && object.geometry().stripes() <= 1
-}
-
 impl Keyspace {
     /// Locates a value for a reader in this process, if it is one stripe on the nodes.
     #[boxed]
@@ -51,21 +46,17 @@ impl Keyspace {
             self.features.traffic.read(false);
             return Ok(SmallLookup::Missing);
         };
-        let page = found
-            .0
-            .origin_record()
-            .and_then(|record| self.features.read_through.only_page(record));
-        let stored = page.as_ref().unwrap_or(&found);
-        if !is_one_stripe(stored) {
+        let readable = self.readable(&found);
+        if !readable.is_one_stripe() {
             return Ok(SmallLookup::Declined);
         }
         self.features
             .traffic
             .read(self.count_lookup(key, Some(&found), offsets));
-        let located = self.location(&found, page.as_ref(), None, false).located;
+        let located = self.location(&readable, None, false).located;
         Ok(SmallLookup::Found(
             Box::new(located),
-            SmallValue(Arc::downgrade(&stored.0)),
+            SmallValue(Arc::downgrade(&readable.holder().0)),
         ))
     }
 
@@ -124,17 +115,13 @@ impl Keyspace {
         let Some(found) = self.resolve(key, Some(found), Offsets::NONE).await? else {
             return Ok(None);
         };
-        let page = found
-            .0
-            .origin_record()
-            .and_then(|record| self.objects.peek(&record.page_key(0)));
-        let stored = page.as_ref().unwrap_or(&found);
-        if !is_one_stripe(stored) || stored.size() != found.size() {
+        let readable = self.peek_readable(&found);
+        if !readable.is_one_stripe() {
             return Ok(None);
         }
         let grant = self.grant_key_lease(request, &found);
         Ok(grant.map(|grant| {
-            let mut location = self.location(&found, page.as_ref(), None, direct);
+            let mut location = self.location(&readable, None, direct);
             location.located.grant = Some(grant);
             location
         }))

@@ -113,9 +113,14 @@ fn parent(key: &[u8]) -> &[u8] {
 }
 
 impl UnfinishedUpload {
-    /// Returns the role of its parts.
-    pub fn role(&self) -> Role {
-        self.role
+    /// Returns whether its parts are also on their way to an origin.
+    pub fn is_staged(&self) -> bool {
+        self.role == Role::Staged
+    }
+
+    /// Returns whether its parts are the segments of one put, whose size is known and counts toward quotas at the end.
+    pub(crate) fn is_one_put(&self) -> bool {
+        self.role == Role::Segment
     }
 
     /// Records that it has received bytes.
@@ -159,7 +164,7 @@ impl UnfinishedUpload {
     /// `capacity` bytes of values.
     pub(crate) fn may_displace(&self, capacity: u64) -> bool {
         // The size of a put is known to fit.
-        self.role == Role::Segment || self.displaced.load(Relaxed) < capacity / 4
+        self.is_one_put() || self.displaced.load(Relaxed) < capacity / 4
     }
 
     pub(crate) fn count_displaced(&self, bytes: u64) {

@@ -1,11 +1,18 @@
 //! Where an object's bytes are, and what else refers to them.
 
-use std::sync::{Arc, atomic::Ordering::Relaxed};
+use std::{
+    ops::Range,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
 
+use bytes::Bytes;
 use infinicache_wire::Version;
 
-use super::{Content, Extent, ExtentList, Object, OriginRecord};
-use crate::role::Role;
+use super::{Content, Extent, ExtentList, Object, OriginRecord, Owner, Slice};
+use crate::{
+    keys::page_key::{self, PageOwner},
+    role::Role,
+};
 
 /// Where the bytes of a value are.
 #[derive(Clone, Copy, Debug)]
@@ -24,10 +31,7 @@ impl Object {
     /// Notices that an origin's object has taken over this extent. That changes its bytes in the
     /// tallies, so the ring calls it only while it does not count the object.
     pub(crate) fn classify(&self) {
-        if self
-            .as_extent()
-            .is_some_and(|extent| !extent.owners().is_empty())
-        {
+        if !self.owners().is_empty() {
             self.is_adopted.store(true, Relaxed);
         }
     }
@@ -37,9 +41,46 @@ impl Object {
         self.is_page() || self.is_adopted.load(Relaxed)
     }
 
-    /// Returns whether this is an extent of an unfinished write through, or was one.
-    pub(crate) fn is_staged(&self) -> bool {
-        self.as_extent().is_some_and(|extent| extent.is_staged())
+    /// Returns whether an origin has the bytes of this page or extent, or is getting them from a write through.
+    pub(crate) fn is_copy(&self) -> bool {
+        self.has_origin_bytes() || self.as_extent().is_some_and(|extent| extent.is_staged())
+    }
+
+    /// Returns the version of an origin's object that this is a page of.
+    pub fn page_owner(&self) -> Option<PageOwner<'_>> {
+        self.is_page().then(|| page_key::owner(&self.key))?
+    }
+
+    /// Returns the objects of origins that have taken over this extent.
+    pub fn owners(&self) -> Vec<Arc<Owner>> {
+        self.as_extent()
+            .map_or_else(Vec::new, |extent| extent.owners())
+    }
+
+    /// Returns the heads of the lists that have this extent. See [`Extent::heads`].
+    pub(crate) fn heads(&self) -> Vec<Option<Arc<Self>>> {
+        self.as_extent()
+            .map_or_else(Vec::new, |extent| extent.heads())
+    }
+
+    /// Returns whether this is an extent that a value, a part or an unflushed write needs.
+    pub fn is_listed(&self) -> bool {
+        self.as_extent().is_some_and(|extent| extent.is_listed())
+    }
+
+    /// Returns the first `limit` slices that this head lists for `range`. Any other object lists none.
+    pub(crate) fn slices(&self, range: Range<u64>, limit: usize) -> Vec<Slice> {
+        self.extents()
+            .map_or_else(Vec::new, |list| list.slices(range, limit))
+    }
+
+    /// Returns the stored keys of the extents that this head lists.
+    pub fn extent_keys(&self) -> Vec<Bytes> {
+        let slices = self.slices(0..self.size(), usize::MAX);
+        slices
+            .iter()
+            .map(|slice| slice.extent.key().clone())
+            .collect()
     }
 
     /// Returns the version that clients see. A revalidation gives an origin's object a new head,
@@ -93,6 +134,11 @@ impl Object {
         }
     }
 
+    /// Returns whether the value is parked or an origin's, so that it is read page by page.
+    pub fn is_outside(&self) -> bool {
+        matches!(self.layout(), Layout::Parked | Layout::Paged(_))
+    }
+
     /// Returns whether this is an empty object whose value is in extents or pages.
     pub fn is_head(&self) -> bool {
         matches!(
@@ -127,18 +173,17 @@ impl Object {
 
     /// Returns whether the bytes can be fetched again, from a source or from the backing store.
     pub(crate) fn has_other_copy(&self) -> bool {
-        self.has_origin_bytes() && self.as_extent().is_none_or(|extent| !extent.is_listed())
+        self.has_origin_bytes() && !self.is_listed()
             || self.origin_record().is_some()
             || self.residence.is_backed_up()
     }
 
     /// Returns its place in the eviction order. An extent is used whenever one of its values is.
     pub(crate) fn last_use(&self) -> u64 {
-        if self.has_origin_bytes() || self.is_staged() {
+        if self.is_copy() {
             return self.reference_bit.stamp();
         }
-        let heads = self.as_extent().map(|it| it.heads());
-        for head in heads.iter().flatten().flatten() {
+        for head in self.heads().iter().flatten() {
             self.reference_bit.raise(&head.reference_bit);
         }
         self.reference_bit.stamp()
@@ -158,13 +203,11 @@ impl Object {
 
     /// Returns whether this is in a journal, or is an extent that one lists or is about to list.
     pub fn is_journaled(&self) -> bool {
-        let Some(extent) = self.as_extent() else {
-            return self.role.is_journal();
-        };
-        extent.heads().iter().any(|head| match head {
+        let is_entry = |head: &Option<Arc<Self>>| match head {
             Some(head) => head.role != Role::Value,
             // The head is still being written.
             None => true,
-        })
+        };
+        self.role.is_journal() || self.heads().iter().any(is_entry)
     }
 }

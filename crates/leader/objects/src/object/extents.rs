@@ -18,7 +18,7 @@ use infinicache_wire::Version;
 use parking_lot::Mutex;
 
 use super::{Extent, Extents, Object, Owner, SharedList, Slice};
-use crate::{metadata::uploads::UnfinishedUpload, role::Role};
+use crate::metadata::uploads::UnfinishedUpload;
 
 impl Owner {
     pub(crate) fn new(key: Bytes) -> Arc<Self> {
@@ -135,7 +135,7 @@ impl Extent {
         let is_staged = list
             .upload
             .as_ref()
-            .is_some_and(|upload| upload.role() == Role::Staged);
+            .is_some_and(|upload| upload.is_staged());
         self.is_staged.fetch_or(is_staged, Relaxed);
         let mut lists = self.lists.lock();
         if lists.len() == lists.capacity() {

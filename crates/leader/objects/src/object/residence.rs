@@ -57,6 +57,11 @@ impl Residence {
         self.level.load(Relaxed)
     }
 
+    /// Returns the [level](NodeClass::level) of the class that holds the chunks, or `None` if the object has no chunks.
+    pub fn level_on_nodes(&self) -> Option<u8> {
+        (!self.is_parked).then(|| self.level())
+    }
+
     pub(crate) fn set_class(&self, class: NodeClass) {
         self.level.store(class.level(), Relaxed);
     }

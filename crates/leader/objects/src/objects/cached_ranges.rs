@@ -16,12 +16,25 @@ impl Objects {
             || origin.page_keys().any(|key| self.stored(&key).is_some())
     }
 
+    /// Returns the parts of the object that are not on the nodes.
+    pub fn missing_on_nodes(&self, origin: &OriginRecord) -> Vec<Range<u64>> {
+        self.gaps(origin, &(0..origin.record.size), |page| {
+            !page.residence.is_parked()
+        })
+    }
+
+    /// Returns how many bytes of `range` are neither on the nodes nor in the backing store.
+    pub fn missing_bytes(&self, origin: &OriginRecord, range: &Range<u64>) -> u64 {
+        let gaps = self.gaps(origin, range, |_| true);
+        gaps.iter().map(|gap| gap.end - gap.start).sum()
+    }
+
     /// Returns the parts of `range` that are neither in an extent nor in a page that `counts`.
-    pub fn gaps(
+    fn gaps(
         &self,
         origin: &OriginRecord,
         range: &Range<u64>,
-        counts: impl Fn(&Object) -> bool,
+        counts: fn(&Object) -> bool,
     ) -> Vec<Range<u64>> {
         let record = &origin.record;
         let known = Vec::from_iter(origin.state().pages.range(record.pages_of(range)).copied());

@@ -4,6 +4,7 @@ use std::{slice, sync::Arc};
 
 use bytes::Bytes;
 use infinicache_engine::{Error, Upload};
+use infinicache_host::boxed;
 use infinicache_wire::{Attributes, WriteId};
 
 use super::{Objects, value_reader::ValueReader};
@@ -42,6 +43,7 @@ impl Objects {
     /// # Errors
     ///
     /// Fails if the extents cannot be read or the result cannot be stored. The value is unchanged.
+    #[boxed]
     pub async fn merge_extents(&self, key: &Bytes) -> Result<Option<ObjectRef>, Error> {
         let held = self.lock(slice::from_ref(key)).await;
         let found = self.shared.metadata.peek(key);

@@ -196,7 +196,7 @@ impl Reservations {
             || write
                 .part
                 .as_ref()
-                .is_some_and(|part| part.upload.role() != Role::Segment);
+                .is_some_and(|part| !part.upload.is_one_put());
         for quota in self
             .metadata
             .quotas

@@ -31,9 +31,8 @@ impl Objects {
         range: Range<u64>,
         limit: usize,
     ) -> Result<Vec<StoredExtent>, Error> {
-        let slices = object.extents().map(|it| it.slices(range, limit));
         let mut stored = Vec::new();
-        for slice in slices.unwrap_or_default() {
+        for slice in object.slices(range, limit) {
             let found = self.shared.metadata.find(slice.extent.key());
             stored.push(StoredExtent {
                 range: slice.range,

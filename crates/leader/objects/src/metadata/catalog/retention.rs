@@ -70,7 +70,7 @@ impl Retention {
     /// Returns what the eviction of `object` costs. This is where a reason to keep an object takes effect.
     pub fn worth(&self, object: &Object) -> Worth {
         if let Some(extent) = object.as_extent()
-            && (object.has_origin_bytes() || extent.is_staged())
+            && object.is_copy()
         {
             // Not by its own key, which is outdated after a rename.
             let mut owners = extent.owners().into_iter();

@@ -226,15 +226,16 @@ impl Ring {
     }
 
     fn enqueue(&mut self, object: &Object, slot: u32) {
-        if object.residence.is_parked() {
+        let Some(level) = object.residence.level_on_nodes() else {
             return;
-        }
+        };
         let position = (object.reference_bit().stamp(), slot);
         let worth = self.retention.worth(object);
         self.queued[slot as usize] = position.0;
         self.worths[slot as usize] = worth;
-        let level = &mut self.levels[usize::from(object.residence.level())];
-        level.of_mut(worth).insert(position);
+        self.levels[usize::from(level)]
+            .of_mut(worth)
+            .insert(position);
         self.change_tenants(object, |it| _ = it.queues.of_mut(worth).insert(position));
         if worth == Worth::Kept {
             let usage = KeptUsage::of(object);

@@ -55,13 +55,9 @@ impl Tally {
 
     /// Counts an object, and its key if clients see it.
     pub(super) fn add(&mut self, object: &Object, is_visible: bool) {
-        if object.residence.is_parked() {
-            self.parked += 1;
-            self.parked_bytes += object.quota_bytes();
-        } else {
-            self.on_nodes += 1;
-            self.bytes += object.quota_bytes();
-        }
+        let (objects, bytes) = self.tier_of(object);
+        *objects += 1;
+        *bytes += object.quota_bytes();
         if is_visible {
             let database = self.database_of(object);
             database.keys += 1;
@@ -70,13 +66,9 @@ impl Tally {
     }
 
     pub(super) fn subtract(&mut self, object: &Object, is_visible: bool) {
-        if object.residence.is_parked() {
-            self.parked -= 1;
-            self.parked_bytes -= object.quota_bytes();
-        } else {
-            self.on_nodes -= 1;
-            self.bytes -= object.quota_bytes();
-        }
+        let (objects, bytes) = self.tier_of(object);
+        *objects -= 1;
+        *bytes -= object.quota_bytes();
         if is_visible {
             let database = self.database_of(object);
             database.keys -= 1;
@@ -102,6 +94,15 @@ impl Tally {
         {
             count.keys -= flushed.keys;
             count.expiring -= flushed.expiring;
+        }
+    }
+
+    /// Returns the counts of objects and of bytes that include `object`.
+    fn tier_of(&mut self, object: &Object) -> (&mut u64, &mut u64) {
+        if object.residence.is_parked() {
+            (&mut self.parked, &mut self.parked_bytes)
+        } else {
+            (&mut self.on_nodes, &mut self.bytes)
         }
     }
 

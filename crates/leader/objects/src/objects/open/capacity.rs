@@ -250,7 +250,7 @@ impl Writes {
             || write
                 .part
                 .as_ref()
-                .is_some_and(|part| part.upload.role() == Role::Staged)
+                .is_some_and(|part| part.upload.is_staged())
             || metadata.catalog.peek(key).is_some_and(is_copied)
     }
 
