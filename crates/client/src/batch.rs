@@ -242,12 +242,14 @@ fn write_window(entries: &[Entry]) -> usize {
     keys.len().max(1)
 }
 
+#[boxed]
 async fn exists_window(proxy: &LeaderClient, window: Vec<Entry>) -> Vec<Result<bool, Error>> {
     let replies = proxy.control().exists_many(&keys_of(window)).await;
     let replies = replies.into_iter();
     replies.map(|it| it.map_err(Error::from_engine)).collect()
 }
 
+#[boxed]
 async fn put_window(
     proxy: &LeaderClient,
     window: Vec<Entry>,
@@ -261,7 +263,7 @@ async fn put_window(
     // Open writes cannot be evicted, so a value that did not fit beside the others may fit alone.
     for ((key, value), result) in window.iter().zip(&mut results) {
         if window.len() > 1 && matches!(result, Err(error) if error.kind() == ErrorKind::NoRoom) {
-            *result = Box::pin(store_bytes(proxy, key, value.clone(), options)).await;
+            *result = store_bytes(proxy, key, value.clone(), options).await;
         }
     }
     results

@@ -10,7 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use infinicache_engine::ReadRetry;
-use infinicache_host::clock;
+use infinicache_host::{boxed, clock};
 use infinicache_remote::{
     Found, LeaderClient, LocatedValue, ReadFailure, ReadOptions, ValueReader,
 };
@@ -257,6 +257,7 @@ fn clamp(value: &Bytes, range: &Range<u64>) -> Bytes {
 }
 
 /// Looks up one key. See [`LeaderClient::look_up`].
+#[boxed]
 async fn look_up(proxy: &LeaderClient, key: &[u8], range: &Range<u64>) -> Result<Found, Error> {
     let keys = [Bytes::copy_from_slice(key)];
     let found = proxy.look_up(&keys, range, false).await.pop();
@@ -265,6 +266,7 @@ async fn look_up(proxy: &LeaderClient, key: &[u8], range: &Range<u64>) -> Result
 }
 
 /// Returns `range` of the value that a lookup of `key` has found, or of one that has replaced it.
+#[boxed]
 pub(crate) async fn read_found(
     proxy: &LeaderClient,
     key: &[u8],

@@ -2,6 +2,7 @@
 
 use std::{error::Error as _, fs, io, time::Duration};
 
+use infinicache_host::boxed;
 use infinicache_remote::{Address, LeaderClient, ProxySet};
 
 use crate::{
@@ -285,6 +286,7 @@ impl ClientOptions {
         Dialer::new(self.authorities.clone(), self.proxy.deadline)
     }
 
+    #[boxed]
     async fn connect_to(&self, addresses: Vec<Address>) -> Result<Client, Error> {
         let connecting = ProxySet::connect_with_failover(
             addresses,

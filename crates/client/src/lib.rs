@@ -23,6 +23,7 @@ mod metadata;
 mod options;
 mod put;
 mod put_attempt;
+mod tasks;
 mod value_source;
 
 pub use buckets::{

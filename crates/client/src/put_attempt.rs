@@ -1,7 +1,7 @@
 //! The steps of a put, and what to do when one of them fails.
 
 use bytes::Bytes;
-use infinicache_engine::{CommitOutcome, DynSource, Error as EngineError, Upload, upload_dyn};
+use infinicache_engine::{CommitOutcome, DynSource, Error as EngineError, Upload};
 use infinicache_host::boxed;
 use infinicache_remote::{Checkpoint, LeaderClient, Resolution};
 
@@ -41,6 +41,7 @@ impl Failure {
 }
 
 /// Stores a value, and sends it again if a failover ends the write without effect.
+#[boxed]
 pub(crate) async fn store_bytes(
     proxy: &LeaderClient,
     key: &[u8],
@@ -84,7 +85,7 @@ async fn send(
     checkpoint: Checkpoint,
 ) -> Result<Upload<LeaderClient>, Failure> {
     let is_blind = options.write_options().is_blind();
-    let sent = upload_dyn(pool, key, options.size, is_blind, source).await;
+    let sent = pool.upload(key, options.size, is_blind, source).await;
     sent.map_err(|error| match error {
         EngineError::NoWrite => Failure::Aborted(Error::WRITE_ABORTED),
         EngineError::Unreachable(_)
@@ -104,7 +105,7 @@ async fn commit(
     checkpoint: Checkpoint,
 ) -> Result<Version, Failure> {
     let (write, write_options) = (upload.write(), options.write_options());
-    let error = match upload.commit(&write_options).await {
+    let error = match LeaderClient::commit_once(upload, &write_options).await {
         Ok(CommitOutcome::Stored { version, .. }) => return Ok(Version::from_wire(version)),
         Ok(CommitOutcome::ConditionFailed { .. }) => {
             let text = "the put's condition was not met";

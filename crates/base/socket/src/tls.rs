@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use infinicache_host::text::ensure_complete;
+use infinicache_host::{boxed, text::ensure_complete};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tokio_rustls::{
     TlsAcceptor, TlsStream,
@@ -220,6 +220,7 @@ impl TlsClient {
     /// # Errors
     ///
     /// Fails if the handshake fails or the server's certificate is not valid for `host`.
+    #[boxed]
     pub async fn connect(
         &self,
         stream: Stream,

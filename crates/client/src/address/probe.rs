@@ -8,7 +8,7 @@ use http_body_util::Empty;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use infinicache_engine::Error as EngineError;
-use infinicache_host::task;
+use infinicache_host::{boxed, task};
 use infinicache_remote::Halves;
 use infinicache_socket::{Keepalive, maybe_tls::plain, tls::TlsClient};
 use infinicache_wire::{
@@ -110,6 +110,7 @@ impl Dialer {
         tls.map_err(|text| Error::new(ErrorKind::InvalidInput, text.clone()))
     }
 
+    #[boxed]
     pub(crate) async fn dial(&self, site: &Site, keepalive: Keepalive) -> Result<Halves, Error> {
         let tls = site.is_tls.then(|| self.tls()).transpose()?;
         let address = site.authority();
@@ -127,6 +128,7 @@ impl Dialer {
     }
 
     /// Asks `site` what it is: first in the protocol that its address suggests, then in the other.
+    #[boxed]
     pub(crate) async fn identify(&self, site: &Site) -> Result<Server, Error> {
         let asking = async {
             for is_http in [site.is_http, !site.is_http] {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::select_ok;
 use http::StatusCode;
+use infinicache_host::boxed;
 use infinicache_wire::ports::Ports;
 use tokio::time;
 
@@ -65,6 +66,7 @@ impl Dialer {
     }
 
     /// Returns the port `wanted` of `server`, which has answered at `site`.
+    #[boxed]
     pub(crate) async fn follow(
         &self,
         site: &Site,

@@ -12,12 +12,11 @@ use std::{
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
-use infinicache_host::{clock, task};
+use infinicache_host::{boxed, clock};
 use infinicache_wire::{
     s3_batch::{self, DIGEST_PARAMETER, Decoder, MAX_BODY_BYTES, MAX_RECORDS, PARAMETER, Record},
     s3_direct::MAX_INLINE_BYTES,
 };
-use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
 
 use super::{
@@ -28,7 +27,10 @@ use super::{
     request::Request,
     retry::{self, Retry},
 };
-use crate::error::{Error, ErrorKind};
+use crate::{
+    error::{Error, ErrorKind},
+    tasks::in_task,
+};
 
 /// The number of batches that one call has in flight.
 pub(crate) const CONCURRENT_BATCHES: usize = 4;
@@ -42,7 +44,7 @@ const CONCURRENT_OBJECTS: usize = 16;
 /// How long a client sends no batch after one has failed as a whole. The server may be old or busy.
 const PAUSE: Duration = Duration::from_secs(30);
 
-/// What a batch has done for an object. `None` if it has had no effect.
+/// The result of an object in a batch, or `None` if the batch has had no effect on it.
 type Attempt<T> = Option<Result<T, Error>>;
 
 /// The headers and the body of a successful response.
@@ -74,7 +76,7 @@ impl Bucket {
         let options = Arc::new(options.clone());
         let mut results = BTreeMap::new();
         for (indexes, objects) in rounds.into_values() {
-            let stored = self.put_distinct(objects, &options).boxed().await;
+            let stored = self.put_distinct(objects, &options).await;
             results.extend(indexes.into_iter().zip(stored));
         }
         results.into_values().collect()
@@ -94,7 +96,7 @@ impl Bucket {
             rest.add(attempt, move |_| {
                 let bucket = self.clone();
                 let key = key.clone();
-                in_task(async move { bucket.get(&key).await })
+                in_task(async move { bucket.get(&key).await }).boxed()
             });
         }
         rest.finish().await
@@ -159,6 +161,7 @@ impl Bucket {
         attempts.into_iter().map(bytes).collect()
     }
 
+    #[boxed]
     async fn put_distinct(
         &self,
         objects: Vec<(String, Bytes)>,
@@ -182,7 +185,7 @@ impl Bucket {
                 require_etag(etag.map(str::to_owned))
             });
             rest.add(attempt, move |retry| {
-                in_task(self.clone().put_alone(key, value, options.clone(), retry))
+                in_task(self.clone().put_alone(key, value, options.clone(), retry)).boxed()
             });
         }
         rest.finish().await
@@ -218,6 +221,7 @@ impl Bucket {
     }
 
     /// Sends each of `entries` at most once, and returns the results in order.
+    #[boxed]
     async fn try_batches(
         &self,
         kind: &'static str,
@@ -389,15 +393,6 @@ impl<'a, T: Send + 'a> Remainder<'a, T> {
         };
         transfers.collect().map(merge).boxed()
     }
-}
-
-/// Starts `work` in a task, so that several cores share large objects. Dropping the result cancels it.
-fn in_task<T: Send + 'static>(
-    work: impl Future<Output = Result<T, Error>> + Send + 'static,
-) -> BoxFuture<'static, Result<T, Error>> {
-    let failed = |error| Error::new(ErrorKind::Io, format!("a task failed: {error}"));
-    let running = AbortOnDropHandle::new(task::spawn(work));
-    running.map(move |joined| joined.map_err(failed)?).boxed()
 }
 
 fn describe(key: &str, headers: &HeaderMap) -> Result<ObjectInfo, Error> {

@@ -22,7 +22,7 @@ use hyper::{
 };
 use hyper_util::rt::TokioIo;
 use infinicache_engine::Budget;
-use infinicache_host::{clock, random, task};
+use infinicache_host::{boxed, clock, random, task};
 use infinicache_remote::NodeLinks;
 use infinicache_socket::Keepalive;
 use infinicache_wire::ports::FOR_S3_HEADER;
@@ -148,6 +148,7 @@ impl Gateways {
     }
 
     /// Sends a request that changes nothing, with retries. Returns its headers and its document.
+    #[boxed]
     pub(super) async fn query(&self, request: &Request) -> Result<(HeaderMap, Bytes), Error> {
         let mut retry = self.retry();
         loop {
@@ -164,6 +165,7 @@ impl Gateways {
     }
 
     /// Like [`Self::change`], but continues `retry`.
+    #[boxed]
     pub(super) async fn change_with(
         &self,
         request: &Request,

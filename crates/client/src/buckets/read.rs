@@ -9,10 +9,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
+use futures_util::{FutureExt, StreamExt, TryStreamExt, future::BoxFuture, stream};
 use http::{Method, StatusCode};
 use infinicache_engine::ReadRetry;
-use infinicache_host::{clock, task};
+use infinicache_host::{boxed, clock, task};
 use infinicache_remote::try_allocate;
 use infinicache_wire::{
     control::StoredExtent,
@@ -188,12 +188,13 @@ impl Bucket {
     }
 
     /// Chooses the version. Also returns the response for `range`, unless that has no bytes.
-    async fn begin(
-        &self,
+    #[boxed]
+    async fn begin<'a>(
+        &'a self,
         key: &str,
         etag: Option<&str>,
         range: Range<u64>,
-    ) -> Result<(Read<'_>, Option<Response>), Error> {
+    ) -> Result<(Read<'a>, Option<Response>), Error> {
         let mut first = None;
         if !range.is_empty() {
             first = self
@@ -339,18 +340,23 @@ impl Supply {
 
 impl Read<'_> {
     /// Fills `windows`, for the first of which there may be a response already.
-    async fn finish(
+    fn finish<'a>(
         self,
-        windows: Vec<Window<'_>>,
+        windows: Vec<Window<'a>>,
         mut first: Option<Response>,
-    ) -> Result<ObjectInfo, Error> {
-        let reads = stream::iter(windows).map(|window| self.fill(window, first.take()));
-        let reads = reads
-            .buffer_unordered(CONCURRENT_WINDOWS)
-            .try_collect::<()>()
-            .boxed();
-        reads.await?;
-        Ok(self.info)
+    ) -> BoxFuture<'a, Result<ObjectInfo, Error>>
+    where
+        Self: 'a,
+    {
+        Box::pin(async move {
+            let reads = stream::iter(windows).map(|window| self.fill(window, first.take()));
+            let reads = reads
+                .buffer_unordered(CONCURRENT_WINDOWS)
+                .try_collect::<()>()
+                .boxed();
+            reads.await?;
+            Ok(self.info)
+        })
     }
 
     async fn fill(&self, mut window: Window<'_>, mut first: Option<Response>) -> Result<(), Error> {

@@ -7,7 +7,7 @@ use futures_util::{StreamExt, stream};
 use http::StatusCode;
 use infinicache_engine::{Pieces, Source};
 use infinicache_erasure::UNIT_MAX;
-use infinicache_host::clock;
+use infinicache_host::{boxed, clock};
 use infinicache_remote::{NodeLinks, TicketClaim};
 use infinicache_wire::s3_direct::{
     self, PARAMETER, TICKET_PARAMETER, WANTS_TICKET, WriteReply, WriteRequest,
@@ -32,6 +32,7 @@ const MAX_INLINE_BYTES: u64 = 512 << 10;
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Sends PutObject or UploadPart with retries, and returns the ETag.
+#[boxed]
 pub(super) async fn store(gateways: &Gateways, request: Request) -> Result<String, Error> {
     let mut retry = gateways.retry();
     let size = request.body_length();

@@ -4,7 +4,7 @@ use std::{collections::VecDeque, fmt, mem, time::Duration};
 
 use bytes::Bytes;
 use http::Method;
-use infinicache_host::{clock, task};
+use infinicache_host::{boxed, clock, task};
 use quick_xml::escape::escape;
 use tokio::task::JoinHandle;
 use tokio_util::task::AbortOnDropHandle;
@@ -155,6 +155,7 @@ impl ObjectWriter {
     }
 
     /// Starts to send the pending bytes as the next part.
+    #[boxed]
     async fn send_part(&mut self) -> Result<(), Error> {
         let gateways = self.bucket.gateways.clone();
         if self.upload_id.is_none() {
@@ -188,6 +189,7 @@ impl ObjectWriter {
         Ok(())
     }
 
+    #[boxed]
     async fn complete(&mut self) -> Result<String, Error> {
         self.send_part().await?;
         self.wait_for_parts(0).await?;

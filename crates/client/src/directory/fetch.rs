@@ -11,12 +11,12 @@ use std::{
 };
 
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
-use infinicache_host::{backoff::Backoff, clock, random, task};
+use infinicache_host::{backoff::Backoff, boxed, clock, random, task};
 use tokio::time;
 
 use super::{
     destination::{self, Survey},
-    fill::{PROGRESS_INTERVAL, blocking, cannot},
+    fill::{PROGRESS_INTERVAL, cannot},
     manifest::{Manifest, total_size},
     options::{DirectoryOptions, Event},
     source::Source,
@@ -25,6 +25,7 @@ use super::{
 use crate::{
     buckets::handle::BucketClient,
     error::{Error, ErrorKind},
+    tasks::blocking,
 };
 
 /// How often a fetch starts again because its source has changed. The delays add up to about 3 s, which is longer
@@ -88,6 +89,7 @@ impl Source {
         }
     }
 
+    #[boxed]
     async fn fetch_once(&self, path: &Path) -> Result<Manifest, Error> {
         // The survey comes first, so that any version that appears later is noticed as a change.
         // It fails if another caller replaces the directory meanwhile, so only a later one may refuse.

@@ -20,13 +20,12 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
-use infinicache_host::task;
+use infinicache_host::{boxed, task};
 use infinicache_wire::{s3_batch::MAX_RECORDS, s3_direct::MAX_INLINE_BYTES};
 use parking_lot::Mutex;
 use sha1::Sha1;
 use sha2::Sha256;
-use tokio::{sync::Semaphore, task::JoinError, time};
-use tokio_util::task::AbortOnDropHandle;
+use tokio::{sync::Semaphore, time};
 
 use super::{
     manifest::{Digest, FileEntry, total_size},
@@ -41,6 +40,7 @@ use crate::{
     },
     error::{Error, ErrorKind},
     load,
+    tasks::{blocking, in_task},
 };
 
 /// The size of a buffer, which is that of a cached page.
@@ -103,6 +103,7 @@ impl Source {
     }
 
     /// Like [`Self::fill`], and adds the written bytes to `done`.
+    #[boxed]
     pub(super) async fn fill_counting(
         &self,
         files: &[FileEntry],
@@ -413,25 +414,6 @@ async fn open_reader(source: &Source, entry: &FileEntry) -> Result<Option<Object
     };
     let whole = Vec::from_iter(Some(0..entry.size));
     Ok(Some(bucket.reader(key, &etag, whole)))
-}
-
-/// Runs `work` in a task, so that several cores share the copying. Dropping the result cancels it.
-async fn in_task<T: Send + 'static>(
-    work: impl Future<Output = Result<T, Error>> + Send + 'static,
-) -> Result<T, Error> {
-    let joined = AbortOnDropHandle::new(task::spawn(work)).await;
-    joined.map_err(of_task)?
-}
-
-/// Runs `work` on a thread that may block. It continues after a cancellation.
-pub(super) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
-) -> Result<T, Error> {
-    task::spawn_blocking(work).await.map_err(of_task)?
-}
-
-fn of_task(error: JoinError) -> Error {
-    Error::with_source(ErrorKind::Io, "a task failed".into(), error.into())
 }
 
 /// Returns the conversion of an error that has prevented `action` on `path`.

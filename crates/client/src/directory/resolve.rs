@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, time::SystemTime};
 
 use futures_util::{FutureExt, StreamExt, TryStreamExt, future, stream};
+use infinicache_host::boxed;
 
 use super::{
     destination::RECORD,
@@ -87,6 +88,7 @@ impl Source {
         }
     }
 
+    #[boxed]
     async fn resolve_once(&self) -> Result<Manifest, Error> {
         match (self.place(), self.hub()) {
             (Place::Bucket { prefix, fallback }, _) => {

@@ -10,7 +10,7 @@ use hyper_util::{
     client::proxy::matcher::{Intercept, Matcher},
     rt::TokioIo,
 };
-use infinicache_host::{backoff::Backoff, clock, random, task};
+use infinicache_host::{backoff::Backoff, boxed, clock, random, task};
 use infinicache_socket::{Keepalive, Stream, maybe_tls::plain, tls::TlsClient};
 use parking_lot::Mutex;
 use tokio::{
@@ -154,6 +154,7 @@ impl Web {
     }
 
     /// Returns a successful response.
+    #[boxed]
     pub(super) async fn request(
         &self,
         method: Method,

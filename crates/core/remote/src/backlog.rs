@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use infinicache_engine::{Error, Refusal};
+use infinicache_host::boxed;
 use infinicache_wire::{
     Version,
     control::{Capability, ControlCommand},
@@ -80,6 +81,7 @@ impl LeaderClient {
     /// # Errors
     ///
     /// Fails if the request does. A delete or a decision may or may not have taken effect.
+    #[boxed]
     pub async fn backlog(
         &self,
         key: &Bytes,

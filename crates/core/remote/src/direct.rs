@@ -385,11 +385,12 @@ impl Direct {
     }
 
     /// Sends `request` if its node has a link, and calls `written` once the socket has taken it.
-    async fn call_if_linked(
-        &self,
+    #[boxed]
+    async fn call_if_linked<'a>(
+        &'a self,
         member: MemberId,
         request: &Request,
-        written: Box<dyn FnOnce() + Send + '_>,
+        written: Box<dyn FnOnce() + Send + 'a>,
     ) -> Option<Reply> {
         let Path::Linked(peer, link) = self.path(member, request)? else {
             return None;
@@ -475,7 +476,7 @@ impl NodeLink for Routed {
     async fn call_noting(&self, request: Request, sent: impl FnOnce() + Send) -> Reply {
         if let Some(direct) = self.direct.as_ref().filter(|_| self.notes_writes) {
             let calling = direct.call_if_linked(self.relayed.member, &request, Box::new(sent));
-            if let Some(reply) = Box::pin(calling).await {
+            if let Some(reply) = calling.await {
                 return reply;
             }
         } else {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
-use infinicache_engine::{Error, WriteOptions, upload};
+use infinicache_engine::{Error, WriteOptions};
 use infinicache_host::task;
 use infinicache_pages::{ChunkSource, Lease};
 use infinicache_wire::{
@@ -63,9 +63,12 @@ impl RemoteLease {
             return Err(Error::Protocol("unexpected reply to IC.FETCH".into()));
         };
         let pool = self.leader.for_opened(opened, self.owner.clone());
-        let source = ChunkSource::from(blocks);
-        let upload = upload(&pool, &self.key, Some(source.buffered()), source).await?;
-        upload.commit(&WriteOptions::default()).await.map(drop)
+        let mut source = ChunkSource::from(blocks);
+        let size = Some(source.buffered());
+        let upload = pool.upload(&self.key, size, false, &mut source).await?;
+        LeaderClient::commit_once(upload, &WriteOptions::default())
+            .await
+            .map(drop)
     }
 }
 

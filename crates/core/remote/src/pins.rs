@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use infinicache_engine::{CommitOutcome, Condition, Error, ReadRetry, WriteOptions, upload};
+use infinicache_engine::{CommitOutcome, Condition, Error, ReadRetry, WriteOptions};
 use infinicache_host::{boxed, clock};
 use infinicache_wire::{
     HiddenDatabase, Version,
@@ -89,7 +89,7 @@ impl LeaderClient {
         if let Some(version) = version.filter(|_| pins.is_empty()) {
             return self.delete_version(&KEY, version).await;
         }
-        let text = Bytes::from(serde_json::to_vec(pins).expect("pins are serializable"));
+        let mut text = Bytes::from(serde_json::to_vec(pins).expect("pins are serializable"));
         if pins.len() > MAX_PINS || text.len() as u64 > MAX_LIST_BYTES {
             let limits = format!("{MAX_PINS} pins, whose list has {MAX_LIST_BYTES} bytes");
             return Err(Error::Refused(
@@ -101,8 +101,9 @@ impl LeaderClient {
             replaces: version,
             ..WriteOptions::default()
         };
-        let upload = upload(self, &KEY, Some(text.len() as u64), text).await?;
-        let outcome = upload.commit(&options).await?;
+        let size = Some(text.len() as u64);
+        let upload = self.upload(&KEY, size, false, &mut text).await?;
+        let outcome = Self::commit_once(upload, &options).await?;
         Ok(matches!(outcome, CommitOutcome::Stored { .. }))
     }
 }

@@ -1,9 +1,9 @@
 //! Commits uploads across a failover, and stores values that are in memory by the shortest way.
 
-use std::sync::OnceLock;
+use std::{convert::Infallible, sync::OnceLock};
 
 use bytes::Bytes;
-use infinicache_engine::{CommitOutcome, Error, Pool, Upload, WriteOptions, upload};
+use infinicache_engine::{CommitOutcome, DynSource, Error, Pool, Upload, WriteOptions, upload_dyn};
 use infinicache_host::boxed;
 use infinicache_wire::{
     Attributes, Version, WriteId,
@@ -13,7 +13,7 @@ use infinicache_wire::{
 
 use crate::{
     interrupted_write::{Checkpoint, Resolution},
-    leader_client::LeaderClient,
+    leader_client::{LeaderClient, located_value::LocatedValue},
 };
 
 /// The new version, or `None` if a condition is not met.
@@ -71,12 +71,43 @@ impl LeaderClient {
     async fn send_and_commit(
         &self,
         key: &[u8],
-        value: Bytes,
+        mut value: Bytes,
         attributes: Attributes,
         options: &WriteOptions,
     ) -> Stored {
-        let upload = upload(self, key, Some(value.len() as u64), value).await?;
+        let upload = self
+            .upload(key, Some(value.len() as u64), false, &mut value)
+            .await?;
         self.commit_upload(key, upload, attributes, options).await
+    }
+
+    /// Calls [`upload_dyn`]. Other crates use this, because each would compile the whole write again.
+    ///
+    /// # Errors
+    ///
+    /// See that function.
+    #[boxed]
+    pub async fn upload(
+        &self,
+        key: &[u8],
+        size: Option<u64>,
+        blind: bool,
+        source: &mut dyn DynSource,
+    ) -> Result<Upload<Self>, Error> {
+        upload_dyn(self, key, size, blind, source).await
+    }
+
+    /// Calls [`Upload::commit`]. Unlike [`Self::commit_upload`], it does not ask the next leader after a failure.
+    ///
+    /// # Errors
+    ///
+    /// See that function.
+    #[boxed]
+    pub async fn commit_once(
+        upload: Upload<Self>,
+        options: &WriteOptions,
+    ) -> Result<CommitOutcome<LocatedValue, Infallible>, Error> {
+        upload.commit(options).await
     }
 
     /// Makes `upload` the value of `key`. Returns its version, or `None` if a condition is not met.
@@ -95,7 +126,7 @@ impl LeaderClient {
         let write = upload.write();
         self.set_attributes(write, attributes);
         let checkpoint = self.checkpoint();
-        match upload.commit(options).await {
+        match Self::commit_once(upload, options).await {
             Ok(CommitOutcome::Stored { version, .. }) => Ok(Some(version)),
             Ok(CommitOutcome::ConditionFailed { .. }) => Ok(None),
             Err(error) => self.recover(key, write, options, checkpoint, error).await,

@@ -20,7 +20,7 @@ use std::{
 
 use bytes::Bytes;
 use infinicache_engine::Error;
-use infinicache_host::{clock, watch};
+use infinicache_host::{boxed, clock, watch};
 use infinicache_wire::{Attributes, Version};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::Notify, time};
@@ -192,6 +192,7 @@ impl Log {
     /// # Errors
     ///
     /// [`Error::TimedOut`] once the log is stalled.
+    #[boxed]
     pub async fn until_settled(&self, key: &[u8]) -> Result<(), Error> {
         let position = self.state().unsettled.get(key).copied().unwrap_or(0);
         self.until_durable_or(position, |state| !state.unsettled.contains_key(key))

@@ -22,7 +22,7 @@ use std::{convert::Infallible, ops::Range, sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use infinicache_engine::{CommitOutcome, Error, Pool, ReadError, Source, WriteOptions};
-use infinicache_host::fail_point;
+use infinicache_host::{boxed, fail_point};
 use infinicache_objects::{
     Closed, Database, FlushScope, InternalKey, KeyChanges, KeyHistory, KeyWatch, Namespace,
     ObjectReader, ObjectRef, Objects, PerTenant, Promise,
@@ -211,6 +211,7 @@ impl Keyspace {
     }
 
     /// Looks up the values of `keys` atomically, in the same order.
+    #[boxed]
     pub async fn find_all(&self, keys: &[Bytes]) -> Result<Vec<Option<ObjectRef>>, Error> {
         let keys: Vec<Bytes> = keys.iter().map(|key| self.keys.encode_owned(key)).collect();
         let mut values = self.objects.find_all(&keys).await;
@@ -410,7 +411,7 @@ impl Keyspace {
         bytes: &Bytes,
     ) -> Result<bool, Error> {
         self.objects.check_writable(&self.keys.encode(key))?;
-        Box::pin(self.objects.write_piece(value, offset, bytes)).await
+        self.objects.write_piece(value, offset, bytes).await
     }
 
     /// Checks that `key` can be changed now, so that a multi-key operation can fail up front.

@@ -200,7 +200,7 @@ impl Metadata {
     /// [`Error::TimedOut`] if the store does not respond.
     pub(crate) async fn until_logged(&self, key: &[u8]) -> Result<(), Error> {
         match &self.log {
-            Some(log) if !log.is_settled(key) => Box::pin(log.until_settled(key)).await,
+            Some(log) if !log.is_settled(key) => log.until_settled(key).await,
             _ => Ok(()),
         }
     }

@@ -409,6 +409,7 @@ impl Objects {
     /// # Errors
     ///
     /// [`Error::TimedOut`] if the delete is not known to be durable.
+    #[boxed]
     pub async fn delete(&self, key: &[u8]) -> Result<bool, Error> {
         let _lock = self.held.lock(&self.shared.metadata.key_locks, key).await;
         self.held.requester().confirm().await?;
@@ -465,6 +466,7 @@ impl Objects {
     }
 
     /// Like [`Self::set_expiry`], but a time that has passed makes the value expire.
+    #[boxed]
     pub async fn schedule_expiry(&self, key: &[u8], at_ms: Option<u64>) -> Result<bool, Error> {
         let _lock = self.held.lock(&self.shared.metadata.key_locks, key).await;
         self.held.requester().confirm().await?;

@@ -2,7 +2,7 @@
 
 use std::{ops::Range, sync::Arc, time::Duration};
 
-use infinicache_host::clock;
+use infinicache_host::{boxed, clock};
 use infinicache_objects::{Database, Object, OriginRecord, PageOwner};
 use infinicache_wire::{contents::FileLabel, pages::LEASE_TIME, transfers::Warming};
 use tokio::time;
@@ -12,6 +12,7 @@ use crate::{models::stored_label, prefetch, read_through::ReadThrough};
 impl ReadThrough {
     /// Waits for the pages of an origin's object that are being stored or restored. Returns whether all
     /// are on the nodes.
+    #[boxed]
     pub async fn until_stored(&self, key: &[u8]) -> bool {
         let database = Database::default();
         let Some(origin) = self.shared.records.current(&database.encode(key)) else {

@@ -10,7 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use infinicache_engine::{Error, Pool, Source, upload};
+use infinicache_engine::{Error, Pool, Source};
 use infinicache_host::{backoff::Backoff, boxed, clock, fail_point, random};
 use infinicache_origin::KeyOrigins;
 use infinicache_pages::{LeaderPages, Origins, Pages};
@@ -212,7 +212,7 @@ impl Store {
     ) -> Result<Uncommitted, UploadFailure> {
         let leader = self.connect().await?;
         let mut source = BodySource::new(body, size, leader.budget().clone()).await?;
-        let upload = match upload(leader, key, size, &mut source).await {
+        let upload = match leader.upload(key, size, false, &mut source).await {
             Ok(upload) => upload,
             Err(error) => {
                 let body = source.into_unread();

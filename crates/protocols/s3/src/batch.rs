@@ -83,7 +83,8 @@ async fn receive(call: &Call, body: ByteStream) -> Result<Vec<Record>> {
     let invalid = |reason: String| {
         S3Error::INVALID_REQUEST.because(format!("The batch is invalid: {reason}"))
     };
-    let payload = call.payload(body)?;
+    let mut payload = call.payload(body)?;
+    payload.expected.is_untagged = true;
     if payload.length.ok_or(S3Error::MISSING_LENGTH)? > MAX_BYTES {
         return Err(invalid(format!("it has more than {MAX_BYTES} bytes")));
     }

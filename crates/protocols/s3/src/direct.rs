@@ -137,14 +137,15 @@ pub(crate) async fn upload(
     // An operation that has to see the bytes reads this body instead of taking the upload.
     let mut running = operation(call, stream::iter([Err(needs_bytes().into())]).boxed());
     let opened = tokio::select! {
-            biased;
-            result = &mut running => {
-    let lines = last_replies(Ok(result?), claim.as_deref()).map(|reply| s3_direct::encode(&reply));
-    return Ok(Response::new(Bytes::from(Vec::from_iter(lines).concat()).into()));
-    }
-            Some(opened) = replies.recv() => Some(opened),
-            () = time::sleep(KEEP_ALIVE_INTERVAL) => None,
-        };
+        biased;
+        result = &mut running => {
+            let replies = last_replies(Ok(result?), claim.as_deref());
+            let lines = Vec::from_iter(replies.map(|reply| s3_direct::encode(&reply)));
+            return Ok(Response::new(Bytes::from(lines.concat()).into()));
+        }
+        Some(opened) = replies.recv() => Some(opened),
+        () = time::sleep(KEEP_ALIVE_INTERVAL) => None,
+    };
     let replies = stream::poll_fn(move |context| replies.poll_recv(context));
     let last = running.map(move |result| stream::iter(last_replies(result, claim.as_deref())));
     let rest = stream::select(replies, last.flatten_stream());

@@ -110,10 +110,10 @@ impl<P: Pool> Upload<P> {
         let mut committing = pin!(committing);
         loop {
             tokio::select! {
-            biased;
-            // The commit reports the chunks that are incomplete.
-            Some(_) = self.steps.next() => {}
-            output = &mut committing => return output,
+                biased;
+                // The commit reports the chunks that are incomplete.
+                Some(_) = self.steps.next() => {}
+                output = &mut committing => return output,
             }
         }
     }

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Instant};
 
 use infinicache_engine::{LatencyTracker, MuxLink};
-use infinicache_host::clock;
+use infinicache_host::{boxed, clock};
 use infinicache_platform::Site;
 use infinicache_wire::{
     MemberId, NodeClass,
@@ -142,6 +142,7 @@ impl Availability {
 
     /// Wakes a node if necessary, and waits until its member is responsive and in the view. Returns
     /// `None` if the node cannot be used, or at `deadline`.
+    #[boxed]
     pub async fn ensure(&self, index: usize, deadline: Instant) -> Option<Arc<Member>> {
         let node = self.nodes.at(index);
         let mut changed = node.changed.subscribe();

@@ -87,6 +87,7 @@ impl NodeLinks {
     /// # Errors
     ///
     /// Fails if too few nodes have the value, or they send nothing for `timeout`.
+    #[boxed]
     pub async fn read(
         &self,
         located: Located,
@@ -343,7 +344,7 @@ impl NodeLink for Unrelayed {
             let calling = self
                 .direct
                 .call_if_linked(self.member, &request, Box::new(sent));
-            if let Some(reply) = Box::pin(calling).await {
+            if let Some(reply) = calling.await {
                 return reply;
             }
         } else {

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use infinicache_engine::{Error, WriteOptions};
+use infinicache_host::boxed;
 use infinicache_wire::{
     Attributes,
     compose::{ComposeReply, Composition},
@@ -26,6 +27,7 @@ impl LeaderClient {
     /// # Errors
     ///
     /// Fails if the request does. The value may or may not have been stored.
+    #[boxed]
     pub async fn compose(
         &self,
         key: &Bytes,

@@ -22,6 +22,7 @@ impl LeaderClient {
     /// # Errors
     ///
     /// See [`Pool::open`].
+    #[boxed]
     pub async fn delegate_write(
         &self,
         key: &[u8],

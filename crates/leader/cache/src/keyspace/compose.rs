@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use infinicache_engine::{CommitOutcome, Error, Pool, WriteOptions};
+use infinicache_host::boxed;
 use infinicache_membership::label;
 use infinicache_objects::{Database, Objects, PartWrite, Slice};
 use infinicache_wire::{
@@ -70,6 +71,7 @@ impl Keyspace {
     /// # Errors
     ///
     /// Fails like an upload and its commit.
+    #[boxed]
     pub async fn compose(
         &self,
         key: &Bytes,

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use infinicache_engine::Error;
+use infinicache_host::boxed;
 use infinicache_wire::contents::{Contents, Evicted, Scope};
 
 use super::Keyspace;
@@ -20,6 +21,7 @@ impl Keyspace {
     /// # Errors
     ///
     /// [`Error::Unreachable`] if the pins are not known yet, or too many such requests are waiting.
+    #[boxed]
     pub async fn contents(
         &self,
         name: Bytes,
@@ -46,6 +48,7 @@ impl Keyspace {
     /// # Cancellation
     ///
     /// An eviction that has begun continues.
+    #[boxed]
     pub async fn evict(&self, name: Bytes, scope: Scope, viewer: Viewer) -> Result<Evicted, Error> {
         if name.is_empty() || scope == Scope::Overview {
             return Err(Error::Refused(

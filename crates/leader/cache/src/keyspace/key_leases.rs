@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use infinicache_host::failpoint::fail_point;
+use infinicache_host::{boxed, failpoint::fail_point};
 use infinicache_objects::{KEY_LEASE_TIME, KeyLeases, LeaseRequest, ObjectRef};
 use infinicache_wire::key_lease::{Grant, LeasedReads, Renewal, Renewed};
 
@@ -25,6 +25,7 @@ impl Keyspace {
     }
 
     /// Answers `IC.LEASE`. Returns `None` if the holder has no session afterwards.
+    #[boxed]
     pub async fn renew_key_leases(&self, renewal: &Renewal) -> Option<Renewed> {
         for LeasedReads(id, range, count) in &renewal.reads {
             if let Some(key) = self.key_leases().key(renewal.holder, *id) {

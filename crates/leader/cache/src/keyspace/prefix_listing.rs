@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use infinicache_engine::Error;
+use infinicache_host::boxed;
 use infinicache_objects::Database;
 
 use super::Keyspace;
@@ -16,6 +17,7 @@ impl Keyspace {
     /// # Errors
     ///
     /// Fails if the prefix has no origin, or if the origin does.
+    #[boxed]
     pub async fn list_origin(&self, prefix: &[u8]) -> Result<Option<Vec<(String, u64)>>, Error> {
         let stored = self.keys.encode(prefix);
         let origin = self.features.policies.sources.of(&stored);

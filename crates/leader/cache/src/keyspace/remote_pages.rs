@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use infinicache_engine::{Error, Holders, Pool, ReadError};
+use infinicache_host::boxed;
 use infinicache_objects::{Layout, ObjectReader, ObjectRef};
 use infinicache_pages::{PageError, Pages};
 use infinicache_read_through::RemotePage;
@@ -92,6 +93,7 @@ impl Keyspace {
     /// # Errors
     ///
     /// [`Error::NoWrite`] if its lease has ended, or the error from opening the page's write.
+    #[boxed]
     pub async fn fetch_page(
         &self,
         owned: &mut ConnectionResources,
@@ -182,6 +184,7 @@ impl Keyspace {
     /// # Errors
     ///
     /// [`PageError::Changed`] if that version no longer exists.
+    #[boxed]
     pub async fn read_version(
         &self,
         key: &[u8],

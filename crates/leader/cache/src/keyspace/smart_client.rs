@@ -174,7 +174,7 @@ impl Keyspace {
                 write,
                 secret: *secret,
             };
-            Box::pin(self.objects.redeem_ticket(id, key, size)).await?;
+            self.objects.redeem_ticket(id, key, size).await?;
             owned.owned.add_write(write);
         }
         let open = tickets

@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use infinicache_engine::{Error, WriteOptions};
-use infinicache_host::{clock, fail_point, task};
+use infinicache_host::{boxed, clock, fail_point, task};
 use tracing::debug;
 
 use super::{BATCH_SIZE, Objects};
@@ -38,6 +38,7 @@ impl Objects {
     /// # Errors
     ///
     /// [`Error::TimedOut`] if the deletes are not known to be durable.
+    #[boxed]
     pub async fn clear(&self, prefix: &Prefix, database: Option<Database>) -> Result<(), Error> {
         let _suspension = self.key_leases().suspend().await;
         let _flushing = self
@@ -64,6 +65,7 @@ impl Objects {
     /// # Errors
     ///
     /// See [`Self::clear`].
+    #[boxed]
     pub async fn clear_in_background(
         &self,
         prefix: &Prefix,

@@ -5,7 +5,7 @@ use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use bytes::Bytes;
 use infinicache_engine::{Code, Error, Upload, take_over};
-use infinicache_host::fail_point;
+use infinicache_host::{boxed, fail_point};
 use infinicache_wire::{ChunkId, MemberId, Version, WriteId, write_reference::WriteReference};
 use tracing::info;
 
@@ -56,6 +56,7 @@ impl Objects {
     ///
     /// [`Error::NoWrite`] if there is no such write, or its size differs. [`Error::OutOfMemory`] if
     /// there is no space for it under that key.
+    #[boxed]
     pub async fn take_over_write(
         &self,
         key: Bytes,

@@ -6,6 +6,7 @@ use std::{
 };
 
 use infinicache_erasure::Code;
+use infinicache_host::boxed;
 use infinicache_pool::Usable;
 use infinicache_tiers::kept::{self, without_parity};
 use infinicache_wire::{NodeClass, Version, cache_report::KeptReport, hidden_database::PINS_KEY};
@@ -85,6 +86,7 @@ impl Objects {
     }
 
     /// Like [`Self::expect_bytes`], and waits for as long as those nodes keep arriving.
+    #[boxed]
     pub async fn until_grown_for(&self, key: &[u8], bytes: u64) {
         if bytes > 0 && self.shared.writes.placement.classes_for(key)[0].is_memory() {
             self.shared.writes.growth.until_grown_for(bytes).await;
@@ -106,6 +108,7 @@ impl Objects {
     }
 
     /// Wakes nodes if none is awake, waits as long as a write would, and returns whether one is awake.
+    #[boxed]
     pub async fn wake_first_nodes(&self) -> bool {
         let is_awake = || !self.shared.nodes.members().all().is_empty();
         if !is_awake() {

@@ -20,6 +20,7 @@ impl Objects {
 
     /// Returns the upload whose commit makes `list` the value of `key`. Without a list, the value
     /// is empty.
+    #[boxed]
     pub async fn upload_head(
         &self,
         key: &[u8],

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use infinicache_engine::Error;
 use infinicache_erasure::Code;
+use infinicache_host::boxed;
 use infinicache_pool::Member;
 use infinicache_wire::NodeClass;
 
@@ -58,6 +59,7 @@ impl Objects {
 
     /// Finds `width` members on nodes other than `holders` and `avoided`, waking nodes if necessary.
     /// The holders count toward the spread over hosts and zones.
+    #[boxed]
     pub async fn place(
         &self,
         class: NodeClass,
@@ -152,6 +154,7 @@ impl Objects {
     }
 
     /// Reserves space for chunks of an existing object, evicting others if necessary.
+    #[boxed]
     pub async fn reserve_for_object(&self, object: &Object, shares: &[Share]) -> Result<(), Error> {
         self.shared
             .writes
@@ -162,6 +165,7 @@ impl Objects {
 
     /// Registers a chunk that was sent to `target`, or frees it if it is incomplete or no longer
     /// needed. Returns whether it was registered.
+    #[boxed]
     pub async fn register_or_free(
         &self,
         object: &Arc<Object>,

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use infinicache_engine::Error;
+use infinicache_host::boxed;
 
 use super::Objects;
 use crate::metadata::{key_locks::HeldKeys, promise::Promise};
@@ -9,6 +10,7 @@ use crate::metadata::{key_locks::HeldKeys, promise::Promise};
 impl Objects {
     /// Locks `keys` and returns a handle that holds the locks. No other caller can change the keys
     /// until that handle and its clones are dropped.
+    #[boxed]
     pub async fn lock(&self, keys: &[Bytes]) -> Self {
         let held = self
             .shared
@@ -20,6 +22,7 @@ impl Objects {
     }
 
     /// Locks `keys` like [`Self::lock`], and also hides their intermediate values from readers.
+    #[boxed]
     pub async fn isolate(&self, keys: &[Bytes]) -> Self {
         let held = self
             .shared
@@ -31,6 +34,7 @@ impl Objects {
     }
 
     /// Adds `keys` to the locks of a handle that [`Self::isolate`] returned, and of its clones.
+    #[boxed]
     pub async fn isolate_more(&self, keys: &[Bytes]) {
         self.shared
             .metadata

@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use infinicache_engine::{Error, Holders};
-use infinicache_host::random;
+use infinicache_host::{boxed, random};
 use infinicache_wire::{
     Version,
     control::Located,
@@ -170,6 +170,7 @@ impl Objects {
 
     /// Returns a page of the keys in a namespace, in byte order. After a cancellation, a later call continues to index
     /// the prefix.
+    #[boxed]
     pub async fn list(&self, keys: &Namespace, request: &ListRequest) -> ListPage {
         let mut listing = Listing::new(keys, request);
         loop {
@@ -186,6 +187,7 @@ impl Objects {
     }
 
     /// Returns how a stored key has changed since the commit `since` of a previous leader.
+    #[boxed]
     pub async fn history(&self, key: &[u8], since: Version) -> KeyHistory {
         let catalog = &self.shared.metadata.catalog;
         self.wait_for_atomic_change(key).await;

@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use infinicache_engine::Error;
+use infinicache_host::boxed;
 use infinicache_tiers::{Backup, Index, batch::IndexEntry};
 
 use super::Objects;
@@ -32,6 +33,7 @@ impl Objects {
     /// # Errors
     ///
     /// Fails if older versions of its key cannot be deleted.
+    #[boxed]
     pub async fn record_backup(&self, object: &Arc<Object>, backup: Backup) -> Result<(), Error> {
         let key = object.key();
         let _lock = self.shared.metadata.key_locks.lock(key).await;

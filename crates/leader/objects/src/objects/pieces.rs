@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use infinicache_engine::{Error, Expiry, Upload, WriteOptions};
+use infinicache_host::boxed;
 
 use super::{Objects, value_reader::ValueReader};
 use crate::{
@@ -24,6 +25,7 @@ impl Objects {
     /// # Errors
     ///
     /// Fails like an upload and its commit.
+    #[boxed]
     pub async fn write_piece(
         &self,
         current: &ObjectRef,

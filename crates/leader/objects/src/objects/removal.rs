@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use infinicache_engine::Error;
+use infinicache_host::boxed;
 use infinicache_pool::Member;
 
 use super::Objects;
@@ -40,6 +41,7 @@ impl Objects {
     }
 
     /// Waits until no removed value of `key` can be recovered, from the nodes or the backing store.
+    #[boxed]
     pub async fn until_cleared(&self, key: &[u8]) -> Result<(), Error> {
         self.shared.deletes.until_cleared(key).await
     }

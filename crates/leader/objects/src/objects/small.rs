@@ -11,6 +11,7 @@ use std::{convert::Infallible, mem};
 
 use bytes::Bytes;
 use infinicache_engine::{CommitOutcome, Error, Pool, WriteOptions, read::reserve};
+use infinicache_host::boxed;
 use infinicache_wire::{ChunkId, LabelledUnit, NodeClass, Request, WriteId, checksum};
 use tracing::Instrument;
 
@@ -32,6 +33,7 @@ impl Objects {
     /// # Errors
     ///
     /// Fails like an upload and its commit.
+    #[boxed]
     pub async fn put(
         &self,
         key: &[u8],

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use infinicache_engine::Error;
 use infinicache_erasure::Code;
-use infinicache_host::{clock, random};
+use infinicache_host::{boxed, clock, random};
 use infinicache_wire::{
     ChunkId, MemberId, NodeClass, WriteId,
     control::Opened,
@@ -88,6 +88,7 @@ impl Objects {
     ///
     /// [`Error::NoWrite`] if the ticket is unknown or does not suit the value, or the value is refused.
     /// An ordinary write then finds the reason.
+    #[boxed]
     pub async fn redeem_ticket(&self, id: TicketId, key: Bytes, size: u64) -> Result<(), Error> {
         let writes = &self.shared.writes;
         let Issued { code, members, .. } = writes.tickets.take(id).ok_or(Error::NoWrite)?;

@@ -66,6 +66,7 @@ impl Objects {
 
     /// Opens a write, on the members in `proposal` if they are suitable. A `blind` write may evict
     /// the previous value of its key if there is no space for both. With `part`, `key` is its extent's.
+    #[boxed]
     pub async fn open_write(
         &self,
         key: Bytes,
@@ -87,6 +88,7 @@ impl Objects {
     }
 
     /// Makes an empty write the head of `content`, and reserves space for its label.
+    #[boxed]
     pub async fn set_content(&self, id: WriteId, content: Option<Content>) -> Result<(), Error> {
         self.shared.writes.set_content(id, content).await
     }

@@ -35,6 +35,8 @@ pub(crate) struct KnownMd5 {
 pub(crate) struct Expected {
     pub(crate) md5: Option<[u8; 16]>,
     pub(crate) known_md5: Option<KnownMd5>,
+    /// True if the stream is no object, so that nobody asks for its ETag.
+    pub(crate) is_untagged: bool,
     /// In lower-case hexadecimal.
     pub(crate) sha256: Option<String>,
     /// The checksum to compute, and its value if that is known by the end of the stream.
@@ -105,6 +107,7 @@ impl Content {
             received: 0,
             length,
             tag: match expected.known_md5 {
+                _ if !has_md5 && expected.is_untagged => Tag::None,
                 _ if !has_md5 => Tag::Fast(Box::default()),
                 // A stream that had `aws-chunked` framing is shorter than its body.
                 Some(known) if length == Some(known.length) => Tag::Known(known.md5),
@@ -156,6 +159,7 @@ enum Tag {
     Md5(Md5),
     Known([u8; 16]),
     Fast(Box<XxHash3_128>),
+    None,
 }
 
 struct Digester {
@@ -178,7 +182,7 @@ impl Digester {
         }
         match &mut self.tag {
             Tag::Md5(hash) => hash.update(bytes),
-            Tag::Known(_) => {}
+            Tag::Known(_) | Tag::None => {}
             Tag::Fast(hash) => hash.write(bytes),
         }
         self.sha256.iter_mut().for_each(|it| it.update(bytes));
@@ -204,6 +208,7 @@ impl Digester {
             Tag::Known(md5) => etag_of(md5)?,
             // The suffix tells clients that this is not an MD5.
             Tag::Fast(hash) => format!("\"{:032x}-1\"", hash.finish_128()),
+            Tag::None => String::new(),
         };
         let mut checksum = None;
         if let Some((hasher, (algorithm, declared))) = self.checksum.zip(expected.checksum) {

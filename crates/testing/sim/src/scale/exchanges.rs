@@ -25,7 +25,7 @@ use super::{
 };
 use crate::{redis, world};
 
-/// What happens until a request has its reply:
+/// The counts from the start of a request to its reply:
 ///
 /// 1. the round trips between hosts;
 /// 2. the messages, which are socket writes, from the client's host to the leader;

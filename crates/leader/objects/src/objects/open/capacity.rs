@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use infinicache_engine::Error;
 use infinicache_erasure::Code;
-use infinicache_host::clock;
+use infinicache_host::{boxed, clock};
 use infinicache_pool::Member;
 use infinicache_wire::WriteId;
 
@@ -23,6 +23,7 @@ use crate::{
 impl Writes {
     /// Reserves space for at least the first `bytes` of a write, and returns how many bytes are
     /// covered. With 0, it only checks that the value can ever fit.
+    #[boxed]
     pub(crate) async fn ensure_capacity(&self, write: WriteId, bytes: u64) -> Result<u64, Error> {
         if self.placement.has_classes() {
             Box::pin(self.wait_for_demotion(write, bytes)).await?;

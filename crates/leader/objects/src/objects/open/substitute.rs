@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use infinicache_engine::{Error, retry_pauses};
-use infinicache_host::{fail_point, stall_point};
+use infinicache_host::{boxed, fail_point, stall_point};
 use infinicache_pool::Member;
 use infinicache_wire::{WriteId, control::Placed};
 use tokio::time;
@@ -13,6 +13,7 @@ use crate::capacity::{InsufficientCapacity, Share, open_writes::OpenWrite};
 
 impl Writes {
     /// Finds another member for a chunk whose member failed.
+    #[boxed]
     pub(crate) async fn substitute(&self, write: WriteId, index: u8) -> Result<Placed, Error> {
         let write = self.open.get(write).ok_or(Error::NoWrite)?;
         let mut pauses = retry_pauses();
