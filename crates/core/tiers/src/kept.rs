@@ -2,6 +2,10 @@
 
 use infinicache_erasure::Code;
 
+/// The labels and rounded units of a large value may add this percentage without counting. It comes out of
+/// the tenth of the nodes that is no part of the room.
+pub const FREE_OVERHEAD_PERCENT: u64 = 1;
+
 /// The percentage of the nodes' space that counts, because they fill unevenly and repair needs some.
 const USABLE_PERCENT: u64 = 90;
 

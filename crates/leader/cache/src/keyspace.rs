@@ -9,6 +9,7 @@ mod contents;
 mod cursor;
 mod extent_batch;
 mod key_leases;
+pub(crate) mod key_watch;
 mod listing;
 pub(crate) mod locate;
 mod prefix_listing;
@@ -24,8 +25,8 @@ use futures_util::future::try_join_all;
 use infinicache_engine::{CommitOutcome, Error, Pool, ReadError, Source, WriteOptions};
 use infinicache_host::{boxed, fail_point};
 use infinicache_objects::{
-    Closed, Database, FlushScope, InternalKey, KeyChanges, KeyHistory, KeyWatch, Namespace,
-    ObjectReader, ObjectRef, Objects, PerTenant, Promise,
+    Closed, Database, FlushScope, InternalKey, KeyChanges, Namespace, ObjectReader, ObjectRef,
+    Objects, PerTenant, Promise,
 };
 use infinicache_pages::PageError;
 use infinicache_wire::{Attributes, Version, pages::Offsets, write_reference::WriteReference};
@@ -259,11 +260,6 @@ impl Keyspace {
         self.objects.isolate_more(&self.encode_keys(keys)).await;
     }
 
-    /// Starts to watch `key` for changes.
-    pub async fn watch(&self, key: &[u8]) -> KeyWatch {
-        KeyWatch::new(&self.objects, &self.keys.encode(key))
-    }
-
     /// Returns `range` of a small value if it is in the hot cache, and counts the bytes as sent.
     pub fn cached_bytes(&self, found: &ObjectRef, range: Range<u64>) -> Option<Bytes> {
         match found.0.origin_record() {
@@ -458,11 +454,6 @@ impl Keyspace {
             .check_open()
             .ok()
             .map(|()| self.objects.last_commit())
-    }
-
-    /// Returns how `key` has changed since the commit `since` of a previous leader.
-    pub async fn history(&self, key: &[u8], since: Version) -> KeyHistory {
-        self.objects.history(&self.keys.encode(key), since).await
     }
 
     /// Returns whether `found` is the value that a front uploaded under `reference`.

@@ -9,7 +9,7 @@
 //! - `keyspace`: the operations that protocols are built on;
 //! - `recovery`: rebuilding the metadata when a leader takes over;
 //! - `tier_options` and `policies`: the flags, and the policy file;
-//! - `contents`: listing and freeing what is cached, by model and by prefix;
+//! - `contents`: listing and freeing what is cached, by model and by prefix; `room_cost`: what a pin takes;
 //! - `tasks`: starting the background tasks; `status`: reports and metrics.
 #![forbid(unsafe_code)]
 
@@ -19,15 +19,15 @@ mod keyspace;
 mod operations;
 mod policies;
 mod recovery;
+mod room_cost;
 mod status;
 mod tasks;
 mod tier_options;
 
 pub use infinicache_maintenance::{MaintenanceSettings, ScaleDownPolicy};
 pub use infinicache_objects::{
-    BackgroundTasks, Closed, Database, KeyCount, KeyHistory, KeyLeases, KeyWatch, LeaseRequest,
-    Namespace, ObjectReader, ObjectRef, PerTenant, Pinned, Prefix, Promise, RoomCost, Tally,
-    TenantUsage, key_changes, tenant,
+    BackgroundTasks, Closed, Database, KeyCount, KeyLeases, LeaseRequest, Namespace, ObjectReader,
+    ObjectRef, PerTenant, Pinned, Prefix, Promise, Tally, TenantUsage, key_changes, tenant,
 };
 pub use infinicache_origin::OriginOptions;
 pub use infinicache_read_through::Collection;
@@ -41,11 +41,13 @@ pub use crate::{
     keyspace::{
         ClearScope, Keyspace, ScriptTurn, SetOutcome, Upload, ValueInfo,
         connection_resources::ConnectionResources,
+        key_watch::{KeyHistory, KeyWatch},
         locate::Location,
         small_objects::{SmallLookup, SmallValue},
         smart_client::WriteTarget,
     },
     policies::Policies,
+    room_cost::RoomCost,
     status::Usage,
     tasks::tiers::TierShutdown,
     tier_options::TierOptions,

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use infinicache_engine::{Budget, Error, HotCache, MuxLink, Pool};
-use infinicache_objects::{Closed, Database, KeyLeases, Pinned, RoomCost};
+use infinicache_objects::{Closed, Database, KeyLeases, Pinned};
 use infinicache_wire::{
     ChunkId, MemberId, Version,
     cache_report::{KeptReport, TransferReport},
@@ -54,11 +54,6 @@ impl Cache {
     /// in either direction.
     pub fn peers_recover(&self, format: u8) -> bool {
         self.objects.peers_recover(format)
-    }
-
-    /// Returns the cost of objects once the pool has grown on its current hosts.
-    pub fn room_cost(&self, is_pinned: bool) -> RoomCost<'_> {
-        self.objects.room_cost(is_pinned)
     }
 
     /// Returns how many bytes of large values fit once the pool has grown to its maximum.

@@ -2,9 +2,9 @@
 //!
 //! Finding and reading:
 //!
-//! - [`lookup`], [`key_watch`], [`locks`]: find, list, watch and lock keys;
+//! - [`lookup`], [`locks`]: find, list, watch and lock keys;
 //! - [`value_reader`], [`object_reader`]: read a value; [`stored_extents`], [`cached_ranges`]: find its bytes;
-//! - [`client_resources`]: the writes and read leases of a connection.
+//! - [`remote_reads`]: keeps it for a reader in another process.
 //!
 //! Writing:
 //!
@@ -16,7 +16,7 @@
 //! - [`listed`], [`compose`], [`pieces`]: values that are lists of extents;
 //! - [`duplicate`]: copies a value on its members; [`handover`]: commits what a front has sent.
 //!
-//! Limits: [`limits`] for quotas; [`kept`], [`kept_room`] and [`room_cost`] for what is never evicted.
+//! Limits: [`limits`] for quotas; [`kept`] and [`kept_room`] for what is never evicted.
 //!
 //! Removing:
 //!
@@ -35,7 +35,6 @@
 mod attributes;
 mod cached_ranges;
 mod chunk_holders;
-pub(crate) mod client_resources;
 mod commit;
 mod compose;
 mod copies;
@@ -51,7 +50,6 @@ pub(crate) mod housekeeping;
 mod issued_tickets;
 mod kept;
 mod kept_room;
-pub(crate) mod key_watch;
 pub(crate) mod limits;
 mod listed;
 mod locations;
@@ -70,10 +68,10 @@ mod quorum_call;
 pub(crate) mod reconcile;
 mod recovered;
 mod recovered_internal;
+mod remote_reads;
 mod removal;
 mod reservation;
 mod room;
-pub(crate) mod room_cost;
 mod small;
 mod status;
 pub(crate) mod stored_extents;

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use infinicache_erasure::{Code, UNIT_MIN};
+use infinicache_erasure::{Code, UNIT_MAX, UNIT_MIN};
 use infinicache_tiers::policy::KeyPolicy;
 use infinicache_wire::{NodeClass, pages::PAGE_BYTES};
 use parking_lot::RwLock;
@@ -115,6 +115,14 @@ impl KeyPolicies {
     pub(crate) fn backup_after(&self, key: &[u8]) -> Duration {
         self.of(key, |it| it.backup_after)
             .unwrap_or(self.defaults.backup_after)
+    }
+
+    /// Returns the code for the only page of an object that is not pinned, if it is not its `usual` one: as many
+    /// whole copies as fit in the same memory.
+    pub fn code_of_whole(&self, key: &[u8], size: u64, usual: Code) -> Option<Code> {
+        let has_choice = || self.of(key, |policy| policy.code).is_none();
+        (size <= UNIT_MAX as u64 && has_choice())
+            .then(|| Code::new(1, usual.parity() / usual.data()).ok())?
     }
 
     /// Returns the size of new pages.

@@ -136,9 +136,7 @@ impl Keyspace {
         let readable = Readable::new(&found, |_| page);
         let leased = readable.holder();
         let needs_lease = leased.geometry().stripes() > 1 || leased.0.is_head();
-        let lease = needs_lease
-            .then(|| owned.owned.lease_read(leased))
-            .flatten();
+        let lease = needs_lease.then(|| owned.lease_read(leased)).flatten();
         let grant = request.and_then(|it| self.grant_key_lease(it, &found));
         let mut location = self.location(&readable, lease, direct);
         location.located.grant = grant;
@@ -199,7 +197,7 @@ impl Keyspace {
         } else {
             leased.0.chunks_left() >= leased.0.code().data()
         };
-        let lease = is_readable.then(|| owned.owned.lease_read(leased))??;
+        let lease = is_readable.then(|| owned.lease_read(leased))??;
         if let Some(record) = readable.record {
             self.features.read_through.count_read(record, &range);
         }

@@ -71,7 +71,7 @@ impl Keyspace {
             RemotePage::Stored(page) => {
                 let lease = match page.geometry().stripes() {
                     ..=1 => None,
-                    _ => owned.owned.lease_read(&page),
+                    _ => owned.lease_read(&page),
                 };
                 PageReply::Stored(
                     self.location(&Readable::of_page(&page), lease, request.direct)

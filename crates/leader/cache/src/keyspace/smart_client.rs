@@ -84,7 +84,7 @@ impl Keyspace {
             .objects
             .open_write(key, size, target.blind, mode, proposal, part);
         let mut opened = opening.await?;
-        owned.owned.add_write(opened.write);
+        owned.add_write(opened.write);
         if let Some(extent) = unflushed
             && let Some(write) = self.objects.find_write(opened.write)
         {
@@ -175,7 +175,7 @@ impl Keyspace {
                 secret: *secret,
             };
             self.objects.redeem_ticket(id, key, size).await?;
-            owned.owned.add_write(write);
+            owned.add_write(write);
         }
         let open = tickets
             .wants_next

@@ -90,7 +90,7 @@ struct KeyWatchers {
 pub struct Interest(KeyChanges);
 
 /// A watch on a key, which ends when dropped.
-pub(crate) struct WatchedKey {
+pub struct WatchedKey {
     interest: Interest,
     key: Box<[u8]>,
     changes: Arc<AtomicU64>,
@@ -190,7 +190,7 @@ impl WatchedKey {
     /// Returns whether the key has changed or its value has expired since the watch started.
     ///
     /// Hold the key's lock to keep other commands from changing it after the check.
-    pub(crate) fn is_changed(&self, now_ms: u64) -> bool {
+    pub fn is_changed(&self, now_ms: u64) -> bool {
         self.changes.load(SeqCst) != self.before || self.expires_at.is_some_and(|at| at <= now_ms)
     }
 }

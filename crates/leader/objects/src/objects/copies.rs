@@ -9,7 +9,6 @@ use crate::{
     keys::page_key,
     metadata::Metadata,
     object::Object,
-    policies::KeyPolicies,
     role::{ObjectKey, Role},
 };
 
@@ -21,14 +20,7 @@ pub(super) fn code(
     usual: Code,
 ) -> Option<Code> {
     (usual.data() > 1 && applies(metadata, key, size))
-        .then(|| of_whole(&metadata.policies, key.bytes, size, usual))?
-}
-
-/// Like [`code`], for the only page of an object that is not pinned.
-pub(super) fn of_whole(policies: &KeyPolicies, key: &[u8], size: u64, usual: Code) -> Option<Code> {
-    let has_choice = || policies.of(key, |policy| policy.code).is_none();
-    (size <= UNIT_MAX as u64 && has_choice())
-        .then(|| Code::new(1, usual.parity() / usual.data()).ok())?
+        .then(|| metadata.policies.code_of_whole(key.bytes, size, usual))?
 }
 
 /// Returns whether `object` is stored this way, and needs no more parity than it has.

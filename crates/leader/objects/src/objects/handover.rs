@@ -50,6 +50,11 @@ impl Objects {
         )
     }
 
+    /// Returns whether [`Self::begin_handover`] was called.
+    pub fn is_handing_over(&self) -> bool {
+        self.shared.writes.open().is_handing_over()
+    }
+
     /// Assigns `key` to a write whose units a front has sent, and returns it ready to commit.
     ///
     /// # Errors

@@ -8,10 +8,10 @@ use std::{
 use infinicache_erasure::Code;
 use infinicache_host::boxed;
 use infinicache_pool::Usable;
-use infinicache_tiers::kept::{self, without_parity};
+use infinicache_tiers::kept::{self, FREE_OVERHEAD_PERCENT, without_parity};
 use infinicache_wire::{NodeClass, Version, cache_report::KeptReport, hidden_database::PINS_KEY};
 
-use super::{Objects, room_cost::FREE_OVERHEAD_PERCENT};
+use super::Objects;
 use crate::{
     hosts::awake::AwakeHosts,
     keys::database::Database,
@@ -114,7 +114,7 @@ impl Objects {
         if !is_awake() {
             // This write is never committed.
             let key = Database::UPLOADS.encode(PINS_KEY.as_bytes());
-            let _ = Box::pin(self.upload_head(&key, None, None)).await;
+            let _ = self.upload_head(&key, None, None).await;
         }
         is_awake()
     }
@@ -190,7 +190,7 @@ impl Objects {
     }
 
     /// Returns the code that large values get in the grown memory class, by which room is converted to memory.
-    pub(super) fn kept_code(&self) -> Code {
+    pub fn kept_code(&self) -> Code {
         let class = NodeClass::Memory;
         let code = self
             .shared

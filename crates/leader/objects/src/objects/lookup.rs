@@ -18,27 +18,15 @@ use infinicache_wire::{
 use super::Objects;
 use crate::{
     keys::{namespace::Namespace, tenant::Prefix},
-    metadata::{catalog::listing::Listing, key_changes::KeyChanges},
+    metadata::{
+        catalog::listing::Listing,
+        key_changes::{KeyChanges, WatchedKey},
+    },
     object::{Object, ObjectRef},
 };
 
 /// The number of slots scanned per acquisition of the ring lock, which blocks all changes.
 const SCAN_BATCH: usize = 1_000;
-
-/// The change of a key since a given commit, as far as a new leader can determine it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum KeyHistory {
-    /// It has the same value and expiry.
-    Unchanged,
-    /// It has the same value, but its expiry may have changed.
-    ExpiryChanged,
-    /// It has no value. It may have lost the one it had, but has not been written since.
-    Absent,
-    /// It may have been written.
-    Changed,
-    /// It was written, and the expiry of the new value was changed afterwards.
-    ValueAndExpiryChanged,
-}
 
 impl Objects {
     /// Returns the value of a key and marks it as used. It stays readable while the reference is
@@ -186,29 +174,20 @@ impl Objects {
         }
     }
 
-    /// Returns how a stored key has changed since the commit `since` of a previous leader.
-    #[boxed]
-    pub async fn history(&self, key: &[u8], since: Version) -> KeyHistory {
-        let catalog = &self.shared.metadata.catalog;
-        self.wait_for_atomic_change(key).await;
-        let Some(object) = catalog
-            .peek(key)
-            .filter(|object| !catalog.is_flushed(object))
-        else {
-            let is_certain = catalog.removals().none_after(since);
-            return if is_certain {
-                KeyHistory::Absent
-            } else {
-                KeyHistory::Changed
-            };
-        };
-        let has_new_expiry = object.expiration().entry().sequence > 0;
-        match (object.version() > since, has_new_expiry) {
-            (true, false) => KeyHistory::Changed,
-            (true, true) => KeyHistory::ValueAndExpiryChanged,
-            (false, false) => KeyHistory::Unchanged,
-            (false, true) => KeyHistory::ExpiryChanged,
-        }
+    /// Starts to watch a stored key for changes.
+    pub fn watch(&self, key: &[u8]) -> WatchedKey {
+        self.shared.metadata.catalog.watch(key, self.now_ms())
+    }
+
+    /// Returns whether every value that previous leaders committed after `version` is known to exist, or to have
+    /// been replaced.
+    pub fn has_kept_all_after(&self, version: Version) -> bool {
+        self.shared.metadata.catalog.removals().none_after(version)
+    }
+
+    /// Returns whether a value that this leader committed has been removed.
+    pub fn has_removed_any(&self) -> bool {
+        self.shared.metadata.catalog.removals().own() > 0
     }
 
     /// Returns the chunks of `found`, with the tokens to read them.

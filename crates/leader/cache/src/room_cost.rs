@@ -5,32 +5,28 @@
 
 use infinicache_erasure::{Code, Geometry};
 use infinicache_membership::label;
-use infinicache_tiers::kept::without_parity;
+use infinicache_objects::{Database, Objects, within};
+use infinicache_tiers::kept::{FREE_OVERHEAD_PERCENT, without_parity};
 use infinicache_wire::footprint;
 
-use super::{Objects, copies};
-use crate::{capacity::sizing::within, keys::database::Database};
+use crate::cache::Cache;
 
 /// The bytes that a page's record or a head's attributes add to a label, with an ETag of S3 and a time.
 const RECORD_BYTES: usize = 128;
 
-/// The labels and rounded units of a large value may add this percentage without counting. It comes out of
-/// the tenth of the nodes that is no part of the room.
-pub(super) const FREE_OVERHEAD_PERCENT: u64 = 1;
-
 /// The cost of objects in a pool whose large values have a given code.
 pub struct RoomCost<'a> {
-    cache: &'a Objects,
+    objects: &'a Objects,
     code: Code,
     is_pinned: bool,
 }
 
-impl Objects {
+impl Cache {
     /// Returns the cost of objects once the pool has grown on its current hosts.
     pub fn room_cost(&self, is_pinned: bool) -> RoomCost<'_> {
         RoomCost {
-            cache: self,
-            code: self.kept_code(),
+            objects: &self.objects,
+            code: self.objects.kept_code(),
             is_pinned,
         }
     }
@@ -41,7 +37,7 @@ impl RoomCost<'_> {
     #[must_use]
     pub fn at_full_width(&self) -> Self {
         Self {
-            code: self.cache.settings().code,
+            code: self.objects.settings().code,
             ..*self
         }
     }
@@ -50,7 +46,7 @@ impl RoomCost<'_> {
     /// `size`.
     pub fn of(&self, database: Database, key: &[u8], size: u64) -> u64 {
         let key = database.encode(key);
-        let page_bytes = self.cache.shared.metadata.policies.page_bytes();
+        let page_bytes = self.objects.settings().policies.page_bytes();
         let mut memory = (size / page_bytes).saturating_mul(self.memory(&key, page_bytes, size));
         if !size.is_multiple_of(page_bytes) {
             memory = memory.saturating_add(self.memory(&key, size % page_bytes, size));
@@ -66,10 +62,10 @@ impl RoomCost<'_> {
 
     /// Returns the memory that all chunks of `length` bytes take, as one value of an object of `size` bytes.
     fn memory(&self, key: &[u8], length: u64, size: u64) -> u64 {
-        let policies = &self.cache.shared.metadata.policies;
-        let mut code = policies.code(key, Some(length), self.cache.settings().code);
+        let policies = &self.objects.settings().policies;
+        let mut code = policies.code(key, Some(length), self.objects.settings().code);
         if !self.is_pinned && length == size {
-            code = copies::of_whole(policies, key, size, code).unwrap_or(code);
+            code = policies.code_of_whole(key, size, code).unwrap_or(code);
         }
         let code = within(code, self.code.width());
         let geometry = Geometry::new(length, code);
