@@ -23,10 +23,5 @@ pub mod task;
 pub mod text;
 pub mod watch;
 
-/// Makes an `async fn` return a boxed future, which costs one allocation for each call.
-///
-/// The body of a plain `async fn` is compiled again in each crate that awaits it, with all that it awaits
-/// in turn. A boxed one is compiled only in its own crate, unless it is generic. Arguments that the body
-/// does not use are dropped at the call.
-pub use async_recursion::async_recursion as boxed;
 pub use failpoint::{fail_point, stall_point, sync_point};
+pub use infinicache_boxed::boxed;

@@ -386,11 +386,11 @@ impl Direct {
 
     /// Sends `request` if its node has a link, and calls `written` once the socket has taken it.
     #[boxed]
-    async fn call_if_linked<'a>(
-        &'a self,
+    async fn call_if_linked(
+        &self,
         member: MemberId,
         request: &Request,
-        written: Box<dyn FnOnce() + Send + 'a>,
+        written: Box<dyn FnOnce() + Send + '_>,
     ) -> Option<Reply> {
         let Path::Linked(peer, link) = self.path(member, request)? else {
             return None;
