@@ -67,6 +67,7 @@ fn node_image_contains_no_proxy_code() {
         .collect();
     let expected = [
         "infinicache-allocator",
+        "infinicache-boxed",
         "infinicache-daemon",
         "infinicache-host",
         "infinicache-node",
