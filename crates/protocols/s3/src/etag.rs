@@ -87,6 +87,12 @@ pub(crate) fn stored(attributes: Option<&Attributes>, version: Version) -> Strin
     }
 }
 
+/// Returns whether the leader has named an origin's object after its `version`, because the origin gives neither an
+/// ETag nor a time. Each download then has an ETag of its own.
+pub(crate) fn is_of_one_download(attributes: Option<&Attributes>, version: Version) -> bool {
+    stored(attributes, version) == format!("\"v{:x}.{:x}\"", version.epoch, version.counter)
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::{prelude::*, test_runner::RngSeed};

@@ -119,6 +119,10 @@ pub(crate) async fn find(
         return Ok(object);
     }
     let located = object.located();
+    // No client knows the ETag of the next download, which would only make the other clients' ETag stale.
+    if etag::is_of_one_download(located.attributes.as_ref(), located.version) {
+        return Ok(object);
+    }
     let untagged = metadata::etag_of_untagged(located.attributes.as_ref(), located.size);
     if let Some(listed) = untagged.filter(|listed| etag_matches(wanted, listed)) {
         return Ok(with_listed_etag(object, &listed));
