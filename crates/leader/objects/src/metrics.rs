@@ -64,7 +64,7 @@ impl Metrics {
     }
 
     pub(crate) fn register(&self, registry: &mut Registry) {
-        self.traffic.register(registry);
+        registry.register_collector(Box::new(self.traffic.clone()));
         register_metrics! { registry, self;
             incidents: "read_incidents", "Faults that reads recovered from, by reason";
             removals: "objects_removed", "Objects removed, by reason";

@@ -1,83 +1,96 @@
-//! Measures the reads and writes of clients. Background work yields to them, and the metrics export them.
+//! Measures the reads and writes of clients. Background work yields to them, and the metrics read them when scraped.
 //!
-//! Small values are served hundreds of thousands of times per second, so their counters are
-//! per-thread or updated in batches.
+//! Small values are served hundreds of thousands of times per second, so each thread has its own counters.
 
-mod per_thread_counter;
+use std::fmt;
 
-use infinicache_daemon::{metrics::ByResult, register_metrics};
+use infinicache_host::counter::ShardedCounter;
 use prometheus_client::{
-    encoding::EncodeLabelSet,
-    metrics::{counter::Counter, family::Family},
-    registry::Registry,
+    collector::Collector,
+    encoding::{DescriptorEncoder, EncodeMetric},
+    metrics::{MetricType, counter::ConstCounter},
+    registry::Unit,
 };
 
-use self::per_thread_counter::PerThreadCounter;
-
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct ByDirection {
-    direction: &'static str,
-}
-
-/// The counters of reads and transferred bytes.
-#[derive(Debug)]
+/// The counts of reads, writes and transferred bytes.
+#[derive(Debug, Default)]
 pub struct Traffic {
-    bytes: Family<ByDirection, PerThreadCounter>,
-    bytes_in: PerThreadCounter,
-    bytes_out: PerThreadCounter,
-    relayed: Counter,
-    writes: PerThreadCounter,
-    reads: Family<ByResult, Counter>,
-    hits: Counter,
-    misses: Counter,
-    lost: Counter,
-    leased: Counter,
-    small_reads: Family<ByResult, PerThreadCounter>,
-    small_hits: PerThreadCounter,
-    small_misses: PerThreadCounter,
+    bytes_in: ShardedCounter,
+    bytes_out: ShardedCounter,
+    relayed: ShardedCounter,
+    writes: ShardedCounter,
+    hits: ShardedCounter,
+    misses: ShardedCounter,
+    lost: ShardedCounter,
+    leased: ShardedCounter,
+    small_hits: ShardedCounter,
+    small_misses: ShardedCounter,
 }
 
-impl Default for Traffic {
-    fn default() -> Self {
-        let bytes = Family::<ByDirection, PerThreadCounter>::default();
-        let moved = |direction| bytes.get_or_create_owned(&ByDirection { direction });
-        let reads = Family::<ByResult, Counter>::default();
-        let read = |result| reads.get_or_create_owned(&ByResult { result });
-        let small_reads = Family::<ByResult, PerThreadCounter>::default();
-        let small_read = |result| small_reads.get_or_create_owned(&ByResult { result });
-        Self {
-            bytes_in: moved("in"),
-            bytes_out: moved("out"),
-            bytes,
-            relayed: Counter::default(),
-            writes: PerThreadCounter::default(),
-            hits: read("hit"),
-            misses: read("miss"),
-            lost: read("lost"),
-            leased: Counter::default(),
-            reads,
-            small_hits: small_read("hit"),
-            small_misses: small_read("miss"),
-            small_reads,
+impl Collector for Traffic {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let bytes = Some(&Unit::Bytes);
+        for (name, unit, help, count) in [
+            (
+                "relayed",
+                bytes,
+                "Bytes relayed for smart clients, in both directions.",
+                &self.relayed,
+            ),
+            (
+                "writes",
+                None,
+                "Values written, including those fetched from origins.",
+                &self.writes,
+            ),
+            (
+                "leased_reads",
+                None,
+                "Reads that gateways and fronts served without asking the leader.",
+                &self.leased,
+            ),
+        ] {
+            let metric = encoder.encode_descriptor(name, help, unit, MetricType::Counter)?;
+            ConstCounter::new(count.get()).encode(metric)?;
         }
+        let mut family = |name, unit, help, label, counts: &[(&str, &ShardedCounter)]| {
+            let mut metric = encoder.encode_descriptor(name, help, unit, MetricType::Counter)?;
+            counts.iter().try_for_each(|(value, count)| {
+                ConstCounter::new(count.get()).encode(metric.encode_family(&[(label, *value)])?)
+            })
+        };
+        family(
+            "value",
+            bytes,
+            "Value bytes received from and sent to clients.",
+            "direction",
+            &[("in", &self.bytes_in), ("out", &self.bytes_out)],
+        )?;
+        family(
+            "reads",
+            None,
+            "Reads by result: hit, miss or lost.",
+            "result",
+            &[
+                ("hit", &self.hits),
+                ("miss", &self.misses),
+                ("lost", &self.lost),
+            ],
+        )?;
+        family(
+            "small_reads",
+            None,
+            "Lookups of small values in the hot cache, by result.",
+            "result",
+            &[("hit", &self.small_hits), ("miss", &self.small_misses)],
+        )
     }
 }
 
 impl Traffic {
-    pub(crate) fn register(&self, registry: &mut Registry) {
-        register_metrics! { registry, self;
-            bytes: "value" in Bytes, "Value bytes received from and sent to clients";
-            relayed: "relayed" in Bytes, "Bytes relayed for smart clients, in both directions";
-            writes: "writes", "Values written, including those fetched from origins";
-            reads: "reads", "Reads by result: hit, miss or lost";
-            leased: "leased_reads", "Reads that gateways and fronts served without asking the leader";
-            small_reads: "small_reads", "Lookups of small values in the hot cache, by result";
-        }
-    }
-
     /// Counts a write of a client.
     pub fn record_write(&self) {
-        self.writes.inc_by(1);
+        self.writes.add(1);
     }
 
     /// Returns the number of writes so far.
@@ -87,51 +100,51 @@ impl Traffic {
 
     /// Counts a batch of reads.
     pub fn add_reads(&self, hits: u64, misses: u64) {
-        self.hits.inc_by(hits);
-        self.misses.inc_by(misses);
+        self.hits.add(hits);
+        self.misses.add(misses);
     }
 
     /// Counts reads under key leases, which are hits.
     pub fn add_leased_reads(&self, count: u64) {
-        self.leased.inc_by(count);
-        self.hits.inc_by(count);
+        self.leased.add(count);
+        self.hits.add(count);
     }
 
     /// Counts value bytes received from a client.
     pub(crate) fn add_bytes_in(&self, bytes: u64) {
-        self.bytes_in.inc_by(bytes);
+        self.bytes_in.add(bytes);
     }
 
     /// Counts value bytes sent to a client.
     pub fn add_bytes_out(&self, bytes: u64) {
-        self.bytes_out.inc_by(bytes);
+        self.bytes_out.add(bytes);
     }
 
     /// Counts bytes relayed in either direction.
     pub fn relayed(&self, bytes: u64) {
-        self.relayed.inc_by(bytes);
+        self.relayed.add(bytes);
     }
 
     /// Counts a read as a hit or a miss.
     pub fn read(&self, hit: bool) {
         if hit {
-            self.hits.inc();
+            self.hits.add(1);
         } else {
-            self.misses.inc();
+            self.misses.add(1);
         }
     }
 
     /// Counts a read of a lost value.
     pub(crate) fn read_lost(&self) {
-        self.lost.inc();
+        self.lost.add(1);
     }
 
     /// Counts the lookup of a small value in the hot cache.
     pub(crate) fn small_read(&self, hit: bool) {
         if hit {
-            self.small_hits.inc();
+            self.small_hits.add(1);
         } else {
-            self.small_misses.inc();
+            self.small_misses.add(1);
         }
     }
 
