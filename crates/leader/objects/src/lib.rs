@@ -68,7 +68,8 @@ pub use crate::{
     object::{
         Content, Extent, ExtentList, Object, ObjectRef, OriginRecord, Slice, WritePath, Written,
         content::Layout,
-        record_state::{Check, LeaseState, RecordState},
+        fetches::{Fetches, PassOutlook},
+        record_state::Check,
         reference_bit::next_stamp,
     },
     objects::{

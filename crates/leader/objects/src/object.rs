@@ -12,13 +12,14 @@
 //! - [`content`], [`chunks`], [`labels`]: where its bytes are, who holds them, and what is stored with them;
 //! - [`expiration`], [`reference_bit`], [`residence`]: its expiry time, last use and location;
 //! - [`extent_list`], [`extents`]: values whose bytes are in several objects, or are shared;
-//! - [`origin_record`], [`record_state`], [`written`]: the objects of origins.
+//! - [`origin_record`], [`record_state`], [`fetches`], [`written`]: the objects of origins.
 
 mod chunks;
 pub(crate) mod content;
 pub(crate) mod expiration;
 pub(crate) mod extent_list;
 mod extents;
+pub(crate) mod fetches;
 pub(crate) mod labels;
 mod origin_record;
 pub(crate) mod record_state;
@@ -48,8 +49,8 @@ use sha2::{Digest, Sha256};
 use tokio::sync::Notify;
 
 use self::{
-    expiration::Expiration, record_state::RecordState, reference_bit::ReferenceBit,
-    residence::Residence,
+    expiration::Expiration, fetches::Fetches, record_state::RecordState,
+    reference_bit::ReferenceBit, residence::Residence,
 };
 use crate::{
     keys::database::Database,
@@ -188,6 +189,7 @@ pub struct OriginRecord {
     /// The bytes that the lookup downloaded, until a read has counted them as a miss.
     pub uncounted: AtomicU64,
     state: Mutex<RecordState>,
+    fetches: Mutex<Fetches>,
 }
 
 /// The write that a version came from.

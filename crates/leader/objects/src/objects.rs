@@ -487,7 +487,7 @@ impl Objects {
         }
         self.shared.metadata.catalog.set_expiry(&object, at_ms);
         if let Some(record) = object.origin_record() {
-            record.state().expires_at = at_ms;
+            record.set_expiry(at_ms);
         }
         let expiry = object.expiration().entry();
         let request = |index| Request::Expire {

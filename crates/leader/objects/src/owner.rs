@@ -117,6 +117,11 @@ impl<'a> Recovery<'a> {
         self.now_ms
     }
 
+    /// Returns the role of a stored key.
+    pub fn role_of(&self, key: &[u8]) -> Role {
+        self.owners.classify(key).role
+    }
+
     /// Returns whether an owner that has already recovered makes a promise for a stored key.
     pub fn has_promise(&self, key: &[u8]) -> bool {
         self.owners.promise(self.owners.classify(key)).is_some()

@@ -62,7 +62,7 @@ pub(crate) fn would_keep(cache: &ReadThrough, origin: &OriginRecord, index: u64)
         / code.width() as u64
         * code.data() as u64;
     // The leased pages may not have reserved their space yet.
-    let leased = origin.state().leases.len() as u64 * arena.page_bytes;
+    let leased = origin.fetches().leased().len() as u64 * arena.page_bytes;
     let is_within = |used: u64, capacity: u64| used + leased < capacity / 100 * FITS_PERCENT;
     let is_free = is_within(on_nodes, cache.objects.max_room())
         && (arena.prefix.is_empty()

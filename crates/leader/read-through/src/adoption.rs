@@ -25,7 +25,7 @@ pub(crate) async fn adopt(
         held.shared.flushed.remember(&origin);
     }
     admission::admit_extents(held, &origin);
-    origin.state().expires_at = held.objects.default_expiry(&origin.key);
+    origin.set_expiry(held.objects.default_expiry(&origin.key));
     heads::install(held, &origin);
     // If this fails, the object is served with a head that only this leader has, until a retry.
     heads::commit_listing(held, &origin).await;

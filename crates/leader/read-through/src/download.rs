@@ -39,7 +39,7 @@ pub(crate) fn counted(cache: &ReadThrough, record: &Arc<OriginRecord>, body: Ori
             Ok(piece)
         }
         Err(FetchError::NoRanges) => {
-            record.state().is_sequential = true;
+            record.fetches().mark_sequential();
             Err(PageError::Interrupted("the origin ignores ranges".into()))
         }
         Err(FetchError::Page(error)) => {
@@ -75,7 +75,7 @@ pub(crate) fn request(
 
 /// Returns whether a new download can be shown to have the same bytes as the earlier ones.
 pub(crate) fn is_repeatable(record: &OriginRecord) -> bool {
-    record.record.source().has_ranges() || record.state().hashes.is_some()
+    record.record.source().has_ranges() || record.fetches().can_verify()
 }
 
 /// Returns the blocks of a response that starts at the first byte. Unless the origin vouches for
@@ -90,15 +90,7 @@ pub(crate) fn verified(record: &Arc<OriginRecord>, body: Body) -> Blocks {
             return Ok(None);
         }
         let hash = XxHash3_64::oneshot(&block);
-        {
-            let mut state = record.state();
-            let hashes = state.hashes.as_mut().ok_or(PageError::Changed)?;
-            match hashes.get(number) {
-                None => hashes.push(hash),
-                Some(known) if *known == hash => {}
-                Some(_) => return Err(PageError::Changed),
-            }
-        }
+        record.fetches().verify_block(number, hash)?;
         Ok(Some((block, (blocks, record, number + 1))))
     };
     Blocks::new(stream::try_unfold((Blocks::new(body), record.clone(), 0), next).boxed())
@@ -135,7 +127,7 @@ async fn skip(blocks: &mut Blocks, range: Range<u64>, block: u64) -> Result<(), 
     Ok(())
 }
 
-/// A download that fills pages in order. The caller has set the record's `pass` to 0.
+/// A download that fills pages in order. The caller has [begun](infinicache_objects::Fetches::begin_pass) it.
 pub(crate) struct Pass {
     cache: ReadThrough,
     record: Arc<OriginRecord>,
@@ -160,7 +152,7 @@ impl Pass {
         task::spawn(async move {
             let mut blocks = verified(&self.record, body);
             if let Err(error) = self.run(&mut blocks, first, count).await {
-                self.record.state().pass_error = Some((error, clock::now()));
+                self.record.fetches().fail_pass(error);
             }
         });
     }
@@ -191,12 +183,13 @@ impl Pass {
                 0 => first.take(),
                 _ => self.begin(index),
             };
-            self.record.state().pass = Some(index + 1).filter(|next| *next < count);
+            let next = Some(index + 1).filter(|next| *next < count);
+            self.record.fetches().advance_pass(next);
             let Some(Incoming(mut filling, lease)) = incoming else {
                 skip(blocks, record.page(index), record.block_bytes()).await?;
                 continue;
             };
-            if self.record.state().is_in_one_pass() {
+            if self.record.fetches().is_in_one_pass() {
                 filling.reserve().await?;
             } else if let Some(reserved) = clock::within(MEMORY_WAIT, filling.reserve()).await {
                 reserved?;
@@ -248,7 +241,7 @@ impl Pass {
                 page.push(block);
             }
             // Once a page has failed, the pool must not slow down the rest of the download.
-            let is_failing = self.record.state().is_store_failing;
+            let is_failing = self.record.fetches().is_store_failing();
             if !page.is_empty()
                 && !is_failing
                 && let Claim::Granted(lease) = PageLease::claim(&self.cache, &self.record, index)
@@ -260,8 +253,8 @@ impl Pass {
                     size,
                     ..record.clone()
                 };
-                let measured = OriginRecord::new(self.record.key.clone(), record, false);
-                *measured.state() = std::mem::take(&mut *self.record.state());
+                let mut measured = OriginRecord::new(self.record.key.clone(), record, false);
+                measured.take_state_of(&self.record);
                 admission::reject_if_oversized(&self.cache, &measured);
                 return Ok(self.cache.shared.records.add(measured));
             }
@@ -274,8 +267,6 @@ impl Pass {
 
 impl Drop for Pass {
     fn drop(&mut self) {
-        let mut state = self.record.state();
-        state.pass = None;
-        state.is_pass_exclusive = false;
+        self.record.fetches().end_pass();
     }
 }

@@ -293,14 +293,10 @@ impl Miss<'_> {
             let (source, name) = self.cache.shared.sources.of(self.key)?;
             return (has_failed && source.was_absent(name)).then_some(None);
         };
-        let (expires_at, is_confirmed) = {
-            let state = record.state();
-            (state.expires_at.unwrap_or(u64::MAX), state.is_confirmed)
-        };
-        let expired_for =
-            Duration::from_millis(self.cache.objects.now_ms().saturating_sub(expires_at));
-        let is_allowed =
-            is_confirmed && expired_for < allowed && record.may_be_current_at(self.source.id());
+        // The age first: a withdrawal resets it, and must then show in the flag.
+        let is_allowed = record.expired_for(self.cache.objects.now_ms()) < allowed
+            && record.is_confirmed()
+            && record.may_be_current_at(self.source.id());
         (is_allowed && self.cache.objects.has_bytes(&record))
             .then(|| Some(heads::detached(self.cache, &record)))
     }

@@ -37,11 +37,7 @@ pub(crate) fn detached(cache: &ReadThrough, record: &Arc<OriginRecord>) -> Objec
 
 /// Makes `record` the value of its key, with a new time to live. The caller must hold the key's lock.
 pub(crate) fn insert(cache: &ReadThrough, record: &Arc<OriginRecord>) -> ObjectRef {
-    {
-        let mut state = record.state();
-        state.expires_at = cache.objects.default_expiry(&record.key);
-        state.is_confirmed = true;
-    }
+    record.renew(cache.objects.default_expiry(&record.key));
     // A head that is still there is replaced in one step, so that a failover finds one of the two.
     let head = match current(cache, record) {
         Some(head) => {
@@ -68,8 +64,7 @@ pub(crate) fn install(cache: &ReadThrough, record: &Arc<OriginRecord>) -> Object
 pub(crate) fn is_overdue(cache: &ReadThrough, record: &Arc<OriginRecord>) -> bool {
     let has_expired = || {
         record
-            .state()
-            .expires_at
+            .expires_at()
             .is_some_and(|at| at <= cache.objects.now_ms())
     };
     record.written.is_some() && (has_expired() || is_withdrawn(cache, record))
@@ -77,8 +72,7 @@ pub(crate) fn is_overdue(cache: &ReadThrough, record: &Arc<OriginRecord>) -> boo
 
 /// Returns whether `record` is known to be replaced or deleted.
 fn is_withdrawn(cache: &ReadThrough, record: &Arc<OriginRecord>) -> bool {
-    let is_confirmed = record.state().is_confirmed;
-    !is_confirmed || !cache.shared.records.is_current(record)
+    !record.is_confirmed() || !cache.shared.records.is_current(record)
 }
 
 /// Writes the head of `record` to the nodes in the background, unless it is there already.
@@ -89,7 +83,7 @@ pub(crate) fn store(cache: &ReadThrough, record: &Arc<OriginRecord>) {
 }
 
 fn write(cache: &ReadThrough, record: &Arc<OriginRecord>) {
-    if std::mem::replace(&mut record.state().is_storing_head, true) {
+    if !record.begin_storing_head() {
         return;
     }
     let head = current(cache, record);
@@ -107,7 +101,7 @@ fn write(cache: &ReadThrough, record: &Arc<OriginRecord>) {
                 debug!(%error, "cannot store the head of an origin's object");
             }
         }
-        record.state().is_storing_head = false;
+        record.end_storing_head();
     });
 }
 
@@ -197,14 +191,13 @@ pub(crate) fn retire_abandoned(cache: &ReadThrough) {
         }
         if record.record.source() == PageSource::Readers {
             // It has no head, and each declaration postpones its expiry.
-            let expires_at = record.state().expires_at.unwrap_or(0);
+            let expires_at = record.expires_at().unwrap_or(0);
             return expires_at <= cache.objects.now_ms() && !cache.objects.has_bytes(record);
         }
         let Some((source, _)) = cache.shared.sources.of(&record.key) else {
             return true;
         };
-        let expires_at = record.state().expires_at.unwrap_or(u64::MAX);
-        let expired_for = Duration::from_millis(cache.objects.now_ms().saturating_sub(expires_at));
+        let expired_for = record.expired_for(cache.objects.now_ms());
         // Without a validator, the origin cannot confirm the pages.
         let is_useless =
             record.record.validator.is_none() && expired_for >= source.stale_if_error();

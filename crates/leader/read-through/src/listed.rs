@@ -47,8 +47,7 @@ impl<'a> Listable<'a> {
         if !source.origin().is_store() || !record.may_be_current_at(source.id()) {
             return None;
         }
-        let state = record.state();
-        let attributes = state.attributes.as_ref()?;
+        let attributes = record.attributes()?;
         let modified: u64 = attributes.get(LAST_MODIFIED)?.parse().ok()?;
         let etag = attributes.get(ETAG)?;
         let version = fingerprint(
@@ -58,8 +57,8 @@ impl<'a> Listable<'a> {
             Some(modified),
             attributes.get(STORAGE_CLASS),
         );
-        let is_settled = state.described_second >= modified.saturating_add(SETTLED_SECONDS);
-        (is_settled && !state.is_unlisted).then_some(Self {
+        let is_settled = record.is_listable_since(modified.saturating_add(SETTLED_SECONDS));
+        is_settled.then_some(Self {
             cache,
             source,
             record,
@@ -71,7 +70,7 @@ impl<'a> Listable<'a> {
     /// Confirms the version if it is the `object` in a client's listing.
     pub(crate) fn compare(&self, object: &ListedObject, began: Instant) {
         if fingerprint_of(object) == self.version {
-            self.confirm(began);
+            self.record_listing(began, true);
         }
     }
 
@@ -88,13 +87,8 @@ impl<'a> Listable<'a> {
 
     /// Confirms the version if `listing` has ended, and has it.
     pub(crate) fn use_listing(&self, listing: &SpanListing) {
-        match listing.has(self.version) {
-            Some(true) => self.confirm(listing.began),
-            Some(false) => {
-                let mut state = self.record.state();
-                state.is_unlisted |= state.confirmed_at < Some(listing.began);
-            }
-            None => {}
+        if let Some(is_listed) = listing.has(self.version) {
+            self.record_listing(listing.began, is_listed);
         }
     }
 
@@ -114,10 +108,8 @@ impl<'a> Listable<'a> {
         }
     }
 
-    fn confirm(&self, at: Instant) {
-        let mut state = self.record.state();
-        if state.confirmed_at < Some(at) {
-            state.confirmed_at = Some(at);
+    fn record_listing(&self, at: Instant, is_listed: bool) {
+        if self.record.record_listing(at, is_listed) {
             self.cache.shared.metrics.listed.inc();
         }
     }

@@ -109,7 +109,7 @@ impl Lister<'_> {
         let Some(record) = self.cache.shared.records.current(&key) else {
             return;
         };
-        let attributes = record.state().attributes.clone();
+        let attributes = record.attributes();
         if let Some(written) = &record.written
             && written.path != WritePath::Through
             && etag.is_some_and(|etag| Some(etag.trim_matches('"')) == record.record.strong_etag())
@@ -147,11 +147,10 @@ impl Lister<'_> {
         let Some(record) = self.cache.shared.records.current(&key) else {
             return;
         };
-        let state = record.state();
-        if state.is_confirmed {
+        if record.is_confirmed() {
             entry.size = record.record.size;
             entry.version = record.record.id;
-            entry.attributes = state.attributes.as_ref().and_then(Attributes::summary);
+            entry.attributes = record.attributes().as_ref().and_then(Attributes::summary);
         }
     }
 

@@ -6,7 +6,7 @@ use std::sync::{Arc, atomic::Ordering::Relaxed};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use infinicache_host::clock;
-use infinicache_objects::{OriginRecord, WritePath, Written};
+use infinicache_objects::{Fetches, OriginRecord, WritePath, Written};
 use infinicache_origin::ObjectInfo;
 use infinicache_pages::PageError;
 use infinicache_wire::{
@@ -118,11 +118,8 @@ impl Lookup<'_> {
                     Vec::new(),
                 )));
             }
-            {
-                let mut state = record.state();
-                state.is_sequential = is_sequential || !record.record.source().has_ranges();
-                state.hashes = Some(Vec::new());
-            }
+            let is_sequential = is_sequential || !record.record.source().has_ranges();
+            *record.fetches() = Fetches::of_new_version(is_sequential);
             Ok(self.cache.shared.records.add(record))
         };
         let mut record = new(found.size.unwrap_or(MAX_OBJECT_BYTES), found.size.is_some())?;
@@ -152,19 +149,14 @@ impl Lookup<'_> {
         };
         let downloaded = record.record.page(count - 1).end;
         record.uncounted.store(downloaded, Relaxed);
-        {
-            let mut state = record.state();
-            state.pass = Some(0);
-            state.is_pass_exclusive = is_busy;
-        }
+        record.fetches().begin_pass(is_busy);
         Pass::new(cache, &record).start(body, count);
         Ok(record)
     }
 }
 
 fn set_attributes(source: &OriginSource, record: &OriginRecord, info: &ObjectInfo) {
-    let attributes = attributes(source, record, info);
-    record.state().attributes = Some(attributes);
+    record.set_attributes(Some(attributes(source, record, info)));
 }
 
 /// Returns the attributes that clients see of `record`, given that its origin describes it by `info`.
@@ -181,6 +173,6 @@ pub(crate) fn attributes(
     let is_unchanged = |shown: &Attributes| {
         !source.origin().is_store() || origin_attributes::has_metadata(&stored, shown)
     };
-    let shown = record.state().attributes.clone().filter(is_unchanged);
+    let shown = record.attributes().filter(is_unchanged);
     shown.unwrap_or_else(|| origin_attributes::with_writers_etag(etag, &stored))
 }

@@ -6,7 +6,6 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
-    time::Duration,
 };
 
 use bytes::Bytes;
@@ -14,8 +13,7 @@ use futures_util::{
     FutureExt, StreamExt, TryStreamExt,
     future::{self, BoxFuture},
 };
-use infinicache_host::clock;
-use infinicache_objects::{MAX_VALIDATOR_LEN, ObjectRef, OriginRecord, StoredExtent};
+use infinicache_objects::{MAX_VALIDATOR_LEN, ObjectRef, OriginRecord, PassOutlook, StoredExtent};
 use infinicache_pages::{Body, Chunks, Directory, Page, PageError, PageQuery};
 use infinicache_parking::read_from_nodes;
 use infinicache_transfers::Lane;
@@ -24,12 +22,9 @@ use infinicache_wire::pages::{Intent, PageSource, Record};
 use crate::{
     admission,
     download::{self, Pass},
-    page_lease::{Claim, PageLease, is_leased},
+    page_lease::{Claim, PageLease},
     read_through::ReadThrough,
 };
-
-/// How long the error of a pass is reported to the readers that were waiting for it.
-const PASS_ERROR_TIME: Duration = Duration::from_millis(500);
 
 /// The maximum number of pages that are checked to find the end of a run of missing ones.
 const MAX_RUN: u64 = 1_024;
@@ -65,7 +60,7 @@ fn find_stored(cache: &ReadThrough, record: &OriginRecord, index: u64) -> Option
 }
 
 fn is_sequential(record: &OriginRecord) -> bool {
-    !record.record.source().has_ranges() || record.state().is_in_one_pass()
+    !record.record.source().has_ranges() || record.fetches().is_in_one_pass()
 }
 
 /// Returns `Some` if the caller should fetch a page, with a lease if it should store it too.
@@ -91,7 +86,7 @@ fn claim(
 /// Returns whether readers should stop fetching ahead, because the origin has asked the cache for less.
 fn is_throttled(cache: &ReadThrough, record: &OriginRecord) -> bool {
     let lane = Lane::Fetch(record.record.origin.unwrap_or(0));
-    let leases = record.state().leases.len();
+    let leases = record.fetches().leased().len();
     cache.shared.transfers.is_overloaded(lane) && leases >= cache.shared.transfers.limit(lane)
 }
 
@@ -173,23 +168,18 @@ impl OriginPages {
         }
         let fits = record.is_tracked && admission::fits(cache, record);
         {
-            let mut state = record.state();
-            let is_stored = cache.objects.stored(&record.page_key(index)).is_some();
-            let is_coming = state.pass.is_some_and(|next| next <= index);
-            if is_stored || is_coming || is_leased(&mut state, index) {
+            // Locked throughout, so that a page cannot be stored and released between the two checks.
+            let mut fetches = record.fetches();
+            if cache.objects.stored(&record.page_key(index)).is_some() {
                 return Ok(Page::Busy);
             }
-            if let Some((error, at)) = &state.pass_error
-                && clock::now() < *at + PASS_ERROR_TIME
-            {
-                return Err(error.clone());
+            match fetches.pass_outlook(index)? {
+                PassOutlook::Coming => return Ok(Page::Busy),
+                PassOutlook::Free if fits && !self.has_started_pass.swap(true, Relaxed) => {
+                    fetches.begin_pass(false);
+                }
+                PassOutlook::Free | PassOutlook::Blocked => return uncached,
             }
-            let is_useless =
-                state.pass.is_some() || state.is_store_failing && !state.leases.is_empty();
-            if !fits || is_useless || self.has_started_pass.swap(true, Relaxed) {
-                return uncached;
-            }
-            state.pass = Some(0);
         }
         let body = download::request(cache, record, None, intent);
         Pass::new(cache, record).start(body, record.record.pages());
@@ -294,13 +284,7 @@ impl ReadThrough {
             return RemotePage::Relayed(layout.page(end).start);
         }
         // The leader fetches the first page with its lookup, and can serve it before it is stored.
-        if index == 0
-            && record
-                .state()
-                .leases
-                .get(&0)
-                .is_some_and(|lease| lease.until.is_none() && !lease.is_streamed)
-        {
+        if index == 0 && record.fetches().is_buffered(0) {
             return RemotePage::Relayed(page_end);
         }
         match claim(self, record, index, intent) {

@@ -128,12 +128,12 @@ impl OriginRecords {
                 let is_usable = record.is_valid() && self.current(&key).is_none();
                 let recovered = self.add(OriginRecord::new(key, record, is_sized));
                 if is_usable {
-                    recovered.state().expires_at = expires_at(&recovered.key);
+                    recovered.set_expiry(expires_at(&recovered.key));
                     self.install(&recovered);
                 }
                 recovered
             });
-            recovered.state().pages.extend(lengths.keys());
+            recovered.add_pages(lengths.into_keys());
         }
     }
 }

@@ -228,7 +228,7 @@ impl OriginSource {
         first_bytes: Option<u64>,
     ) -> Result<Answer, PageError> {
         let known = known.and_then(|record| {
-            let has_metadata = record.state().attributes.is_some();
+            let has_metadata = record.attributes().is_some();
             Some((validator::known_version(record)?, has_metadata))
         });
         match self.ask(name, known, first_bytes).await {

@@ -10,10 +10,10 @@ use std::sync::{
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use infinicache_engine::{Error, Pool, WriteOptions};
-use infinicache_host::{clock, hash::DashMap};
-use infinicache_objects::{LeaseState, Objects, OriginRecord, RecordState};
+use infinicache_host::hash::DashMap;
+use infinicache_objects::{Objects, OriginRecord};
 use infinicache_pages::{ChunkSource, Lease};
-use infinicache_wire::{WriteId, pages::LEASE_TIME};
+use infinicache_wire::WriteId;
 use parking_lot::Mutex;
 use tracing::debug;
 
@@ -40,29 +40,18 @@ pub struct PageLease {
 impl PageLease {
     /// Asks for a lease on a missing page.
     pub(crate) fn claim(cache: &ReadThrough, record: &Arc<OriginRecord>, index: u64) -> Claim {
-        if is_leased(&mut record.state(), index) {
+        if record.fetches().is_leased(index) {
             return Claim::Busy;
         }
         let is_admitted = admission::admits(cache, record);
-        let mut state = record.state();
+        let mut fetches = record.fetches();
         // A fetch ends its lease after it has stored its page, so check in the opposite order.
-        if is_leased(&mut state, index) || cache.objects.stored(&record.page_key(index)).is_some() {
+        if fetches.is_leased(index) || cache.objects.stored(&record.page_key(index)).is_some() {
             return Claim::Busy;
         }
-        // While the pool fails, one page at a time tries it, and the others do not wait for it.
-        if !is_admitted || state.is_store_failing && !state.leases.is_empty() {
+        let Some(number) = is_admitted.then(|| fetches.lease(index)).flatten() else {
             return Claim::Uncached;
-        }
-        state.last_lease += 1;
-        let (number, until) = (state.last_lease, None);
-        state.leases.insert(
-            index,
-            LeaseState {
-                number,
-                until,
-                is_streamed: false,
-            },
-        );
+        };
         Claim::Granted(Self {
             cache: cache.without_locks(),
             record: record.clone(),
@@ -78,28 +67,19 @@ impl PageLease {
         if !self.has_begun_store.swap(true, Relaxed) {
             admission::begin_store(&self.cache, &self.record, self.index);
         }
-        self.record.state().pages.insert(self.index);
+        self.record.add_pages([self.index]);
         let page = self.record.record.page(self.index);
         (self.record.page_key(self.index), page.end - page.start)
     }
 
-    /// Sets [`LeaseState::is_streamed`].
+    /// Records that the page goes straight to the nodes, so that the leader cannot serve it before it is stored.
     pub(crate) fn mark_streamed(&self) {
-        self.record
-            .state()
-            .leases
-            .entry(self.index)
-            .and_modify(|lease| lease.is_streamed = true);
+        self.record.fetches().mark_streamed(self.index, self.number);
     }
 
     /// Makes the lease expire unless this is called again in time. Returns `false` if it has ended.
     fn renew(&self) -> bool {
-        let mut state = self.record.state();
-        let lease = state.leases.get_mut(&self.index);
-        let lease = lease.filter(|it| it.number == self.number);
-        lease
-            .map(|it| it.until = Some(clock::now() + LEASE_TIME))
-            .is_some()
+        self.record.fetches().renew(self.index, self.number)
     }
 
     async fn write(&self, blocks: Vec<Bytes>) -> Result<(), Error> {
@@ -123,13 +103,6 @@ impl PageLease {
     }
 }
 
-/// Returns whether page `index` has a lease, after dropping the expired ones.
-pub(crate) fn is_leased(state: &mut RecordState, index: u64) -> bool {
-    let is_live = |lease: &LeaseState| lease.until.is_none_or(|until| clock::now() < until);
-    state.leases.retain(|_, lease| is_live(lease));
-    state.leases.contains_key(&index)
-}
-
 impl Lease for PageLease {
     fn store(&self, blocks: Vec<Bytes>) -> BoxFuture<'_, bool> {
         let failed = |error: &Error| debug!(%error, "cannot store a page");
@@ -146,15 +119,10 @@ impl Drop for PageLease {
             .objects
             .stored(&self.record.page_key(self.index))
             .is_some();
-        {
-            let mut state = self.record.state();
-            if state.leases.get(&self.index).map(|it| it.number) == Some(self.number) {
-                state.leases.remove(&self.index);
-            }
-            if self.has_begun_store.load(Relaxed) {
-                state.is_store_failing = !is_stored;
-            }
-        }
+        let outcome = self.has_begun_store.load(Relaxed).then_some(is_stored);
+        self.record
+            .fetches()
+            .release(self.index, self.number, outcome);
         if is_stored && tokio::runtime::Handle::try_current().is_ok() {
             heads::store(&self.cache, &self.record);
         }
@@ -254,7 +222,7 @@ mod tests {
         };
         let record = Arc::new(OriginRecord::new("key".into(), record, true));
         // The page was stored once, and has been evicted.
-        record.state().pages.insert(0);
+        record.add_pages([0]);
         for begins_store in [false, true] {
             let Claim::Granted(lease) = PageLease::claim(&read_through(&one), &record, 0) else {
                 panic!("no lease");
@@ -263,7 +231,7 @@ mod tests {
                 lease.begin_store();
             }
             drop(lease);
-            assert_eq!(record.state().is_store_failing, begins_store);
+            assert_eq!(record.fetches().is_store_failing(), begins_store);
         }
     }
 }

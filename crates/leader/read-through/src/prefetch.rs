@@ -3,12 +3,12 @@
 //! A page is leased only when its transfer starts. A reader that gets there first fetches it itself, so nobody
 //! waits behind this work. Prefetching is best effort: a later read fetches the rest, or reports the error.
 
-use std::{collections::BTreeSet, ops::Range, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, ops::Range, sync::Arc};
 
 use futures_util::FutureExt;
 use infinicache_engine::{Error, WriteOptions};
-use infinicache_host::{boxed, clock, task};
-use infinicache_objects::{Database, Objects, OriginRecord};
+use infinicache_host::{boxed, task};
+use infinicache_objects::{Database, Fetches, Objects, OriginRecord};
 use infinicache_pages::{PageError, StreamedPage};
 use infinicache_transfers::{Demand, Lane, Permit};
 use infinicache_wire::{
@@ -21,18 +21,12 @@ use tracing::debug;
 use crate::{
     admission, download,
     origin_source::OriginSource,
-    page_lease::{Claim, PageLease, is_leased},
+    page_lease::{Claim, PageLease},
     read_through::ReadThrough,
 };
 
-/// The most pages of one object that wait: 1 TiB.
-const MAX_ANNOUNCED: usize = 1 << 17;
-
 /// The number of pages that are fetched ahead of readers who wait for each other. They keep S3 busy.
 const CONTENDED_PAGES: u64 = 512;
-
-/// How often such readers move that window.
-const CONTENDED_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The number of concurrent fetches from which range requests count as a download of the whole object.
 const MIN_SCAN_PAGES: usize = 8;
@@ -53,7 +47,7 @@ fn source_of(cache: &ReadThrough, record: &OriginRecord) -> Option<(OriginSource
     let is_possible = record.is_tracked
         && record.record.source() == PageSource::OriginRanges
         && record.may_be_current_at(source.id())
-        && !record.state().is_in_one_pass();
+        && !record.fetches().is_in_one_pass();
     is_possible.then_some((source, object))
 }
 
@@ -70,21 +64,20 @@ pub(crate) fn announce(cache: &ReadThrough, record: &Arc<OriginRecord>, ranges: 
         cache.objects.find(&record.page_key(*index)).is_none()
             && !cache.objects.has_range(record, &layout.page(*index))
     };
-    let missing = BTreeSet::from_iter(pages.take(MAX_ANNOUNCED).filter(is_missing));
+    let missing = BTreeSet::from_iter(pages.take(Fetches::MAX_ANNOUNCED).filter(is_missing));
     if missing.is_empty() {
         return;
     }
     let bytes = missing.len() as u64 * layout.page_bytes;
-    let mut state = record.state();
-    if let Some(announced) = &mut state.announced {
-        let room = MAX_ANNOUNCED - announced.len();
-        return announced.extend(missing.into_iter().take(room));
+    let mut fetches = record.fetches();
+    if fetches.has_announced() {
+        return fetches.announce(missing);
     }
     let Some(place) = source.fetch_order().reserve() else {
         return;
     };
-    state.announced = Some(missing);
-    drop(state);
+    fetches.announce(missing);
+    drop(fetches);
     cache.objects.expect_bytes(&record.key, bytes);
     let cache = cache.without_locks();
     let record = record.clone();
@@ -110,11 +103,9 @@ impl Iterator for Announced<'_> {
     type Item = u64;
 
     fn next(&mut self) -> Option<u64> {
-        let mut state = self.0?.state();
-        let index = state.announced.as_mut()?.pop_first();
+        let index = self.0?.fetches().next_announced();
         if index.is_none() {
-            // Under the same lock, so that the next announcement starts a task of its own.
-            state.announced = None;
+            // The pages that are announced from now on belong to another task.
             self.0 = None;
         }
         index
@@ -124,7 +115,7 @@ impl Iterator for Announced<'_> {
 impl Drop for Announced<'_> {
     fn drop(&mut self) {
         if let Some(record) = self.0 {
-            record.state().announced = None;
+            record.fetches().forget_announced();
         }
     }
 }
@@ -183,7 +174,7 @@ async fn fetch(
         let range = record.record.page(index);
         if range.is_empty()
             || cache.objects.has_range(record, &range)
-            || is_leased(&mut record.state(), index)
+            || record.fetches().is_leased(index)
         {
             continue;
         }
@@ -282,24 +273,17 @@ impl ReadThrough {
     /// Fetches the next pages for a reader that competes with others, and has `rest` left to read.
     pub fn contend(&self, record: &Arc<OriginRecord>, rest: &Range<u64>) {
         let layout = &record.record;
-        let mut state = record.state();
-        let now = clock::now();
-        if state
-            .contended_at
-            .is_some_and(|at| now < at + CONTENDED_INTERVAL)
-        {
+        if !record.fetches().contend() {
             return;
         }
-        state.contended_at = Some(now);
+        let leased = record.fetches().leased().len();
         let index = layout.page_of(rest.start);
         let mut end = rest.end;
         // S3 clients download in ranges, and do not tell how far. This at most doubles what they have read.
-        if state.leases.len() >= MIN_SCAN_PAGES
-            && (state.pages.len() + state.leases.len()) as u64 > index
-        {
+        if leased >= MIN_SCAN_PAGES && (record.known_page_count() + leased) as u64 > index {
             end = end.max(rest.start.saturating_mul(2));
         }
-        drop(state);
+
         let ahead = layout.page(index).end..end.min(layout.page(index + CONTENDED_PAGES).end);
         announce(self, record, &[ahead]);
     }

@@ -145,7 +145,7 @@ impl Probation {
             };
             let Some(page) = objects.stored(&record.page_key(leaving.index)) else {
                 // It is still being written, unless that has failed or it is gone already.
-                if record.state().leases.contains_key(&leaving.index) {
+                if record.fetches().is_leased(leaving.index) {
                     waiting.push(leaving);
                 }
                 continue;
@@ -283,7 +283,7 @@ fn group_start(groups: &History<(u64, u64)>, group: u64, now: u64) -> u64 {
 /// Returns the group that the object's readers have named, or else its directory.
 fn group_of(record: &OriginRecord) -> u64 {
     let end = record.key.iter().rposition(|it| *it == b'/');
-    hash((&record.key[..end.unwrap_or(0)], record.state().group))
+    hash((&record.key[..end.unwrap_or(0)], record.group()))
 }
 
 fn hash(value: impl Hash) -> u64 {

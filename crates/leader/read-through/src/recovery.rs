@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use infinicache_membership::{label::Kind, recovered_state::RecoveredObject};
 use infinicache_objects::{
-    Database, Deleted, KeyPolicies, ObjectOwner, OriginRecord, Recovery, Slice,
+    Database, Deleted, KeyPolicies, ObjectOwner, OriginRecord, Recovery, Role, Slice,
 };
 use infinicache_wire::MemberId;
 
@@ -35,7 +35,7 @@ impl ObjectOwner for OriginOwner {
             self.policies.default_expiry(key, || recovery.now_ms())
         });
         for head in all {
-            let record = match (&head.kind, written_label(head)) {
+            let record = match (&head.kind, written_label(recovery, head)) {
                 // An earlier release has merged a flushed object, and nothing would revalidate that.
                 (Kind::Value, Some(_)) if self.policies.has_origin(&head.key) => None,
                 (Kind::Value | Kind::Internal, _) => continue,
@@ -113,14 +113,10 @@ impl OriginOwner {
             slices,
             layout,
         )?);
-        {
-            let mut state = origin.state();
-            state.expires_at = head.expires_at.or(state.expires_at);
-            if let Some(paged) = paged {
-                state.pages.clone_from(&paged.state().pages);
-            }
+        origin.set_expiry(head.expires_at.or(origin.expires_at()));
+        if let Some(paged) = paged {
+            origin.add_pages(paged.known_pages(..));
         }
-
         // It takes the place of the record of its pages, which has the same ID.
         records.install(&origin);
         if recovery.has_promise(&origin.key) {
@@ -134,17 +130,14 @@ impl OriginOwner {
     fn paged(&self, head: &Recovered, counter: u64) -> Option<Arc<OriginRecord>> {
         let record = self.records.current(&head.key);
         let record = record.filter(|it| it.record.id.counter == counter)?;
-        {
-            let mut state = record.state();
-            (state.expires_at, state.is_confirmed) = (head.expires_at, true);
-            state.attributes.clone_from(&head.attributes);
-        }
+        record.renew(head.expires_at);
+        record.set_attributes(head.attributes.clone());
         Some(record)
     }
 }
 
-fn written_label(head: &Recovered) -> Option<WrittenLabel<'_>> {
-    if Database::is_internal(&head.key) || Database::of(&head.key).is_hidden() {
+fn written_label<'a>(recovery: &Recovery<'_>, head: &'a Recovered) -> Option<WrittenLabel<'a>> {
+    if recovery.role_of(&head.key) != Role::Value || Database::of(&head.key).is_hidden() {
         return None;
     }
     WrittenLabel::decode(head.attributes.as_ref()?, head.version)

@@ -20,7 +20,7 @@ impl ReadThrough {
         };
         let is_busy = || {
             let mut pages = origin.page_keys().filter_map(|it| self.objects.stored(&it));
-            pages.any(|it| it.residence.is_being_restored()) || !origin.state().leases.is_empty()
+            pages.any(|it| it.residence.is_being_restored()) || origin.fetches().leased().len() > 0
         };
         let deadline = clock::now() + LEASE_TIME;
         while is_busy() && clock::now() < deadline {
@@ -48,12 +48,8 @@ impl ReadThrough {
         prefetch::announce(self, record, ranges);
         // First, because a page is stored before its lease ends.
         let is_running = {
-            let state = record.state();
-            state.announced.is_some()
-                || state
-                    .leases
-                    .values()
-                    .any(|lease| lease.until.is_none_or(|until| clock::now() < until))
+            let mut fetches = record.fetches();
+            fetches.has_announced() || fetches.leased().len() > 0
         };
         let gaps = self.objects.missing_on_nodes(record);
         Warming {
@@ -81,7 +77,7 @@ impl ReadThrough {
     pub fn label_of(&self, page: &Object, owner: &PageOwner<'_>) -> Option<FileLabel> {
         let key = Database::MIRRORS.encode(owner.key);
         let record = self.shared.records.find(&key, owner.id);
-        let declared = record.and_then(|record| record.state().label.as_deref().cloned());
+        let declared = record.and_then(|record| record.label());
         declared.or_else(|| stored_label(page.attributes()?))
     }
 }

@@ -328,7 +328,7 @@ mod tests {
             .commit(write, 1_024, &WriteOptions::default())
             .await
             .unwrap();
-        record.state().pages.insert(0);
+        record.add_pages([0]);
         record.uncounted.store(1_024, Relaxed);
         for total in [4_096, 4_096 + 3_072] {
             assert!(!cache.count_read(&record, &(0..4_096)));

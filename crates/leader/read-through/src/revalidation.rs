@@ -90,8 +90,9 @@ pub(crate) fn stale_if_error(
 }
 
 fn is_confirmed(record: &OriginRecord, freshness: Freshness) -> bool {
-    let confirmed_at = record.state().confirmed_at;
-    confirmed_at.is_some_and(|it| freshness.accepts(it))
+    record
+        .confirmed_at()
+        .is_some_and(|it| freshness.accepts(it))
 }
 
 /// Returns whether a read may use `found`, after waiting for a check if it is too old. Otherwise
@@ -155,13 +156,10 @@ pub(crate) async fn confirm(
 
 /// Returns a check that `freshness` accepts, after starting one if there is none.
 fn join_check(cache: &ReadThrough, record: &Arc<OriginRecord>, freshness: Freshness) -> Arc<Check> {
-    let check = {
-        let mut state = record.state();
-        match &state.check {
-            Some(check) if freshness.accepts(check.began) => return check.clone(),
-            _ => state.check.insert(Arc::new(Check::begin())).clone(),
-        }
-    };
+    let (check, is_new) = record.join_check(|began| freshness.accepts(began));
+    if !is_new {
+        return check;
+    }
     let cache = cache.without_locks();
     let (record, running) = (record.clone(), check.clone());
     task::spawn(async move {
@@ -183,7 +181,7 @@ async fn is_current(cache: &ReadThrough, record: &OriginRecord) -> Result<bool, 
     let began = clock::now();
     let origin = cache.shared.sources.of(&record.key);
     let origin = origin.filter(|(source, _)| record.may_be_current_at(source.id()));
-    let attributes = record.state().attributes.clone();
+    let attributes = record.attributes();
     let (Some((source, name)), Some(attributes)) = (origin, attributes) else {
         return Ok(false);
     };
@@ -228,8 +226,7 @@ pub(crate) async fn expire(cache: &ReadThrough, key: &Bytes, version: Version) {
     let held = cache.lock(slice::from_ref(key)).await;
     cache.objects.key_leases().revoke(key).await;
     if let Some(record) = cache.shared.records.find(key, version) {
-        let mut state = record.state();
-        (state.expires_at, state.is_confirmed) = (Some(cache.objects.now_ms()), false);
+        record.withdraw(cache.objects.now_ms());
     }
     if let Some(ObjectRef(head)) = cache
         .objects
@@ -246,7 +243,7 @@ impl ReadThrough {
         let record = found.0.origin_record()?;
         let (source, _) = self.shared.sources.of(&record.key)?;
         let freshness = Some(Freshness::of(&source)).filter(|it| it.max_age != Duration::MAX)?;
-        let confirmed_at = record.state().confirmed_at;
+        let confirmed_at = record.confirmed_at();
         let age = confirmed_at.map_or(Duration::MAX, |it| freshness.read_began - it);
         Some(freshness.early().max_age.saturating_sub(age))
     }

@@ -4,6 +4,8 @@
 //! as long as it has pages. The leader hands out leases, but never learns where the bytes come from
 //! or which credentials fetch them.
 
+use std::collections::BTreeSet;
+
 use infinicache_engine::Error;
 use infinicache_objects::{Database, OriginRecord, page_key};
 use infinicache_wire::{
@@ -12,7 +14,7 @@ use infinicache_wire::{
     pages::{Declared, MAX_OBJECT_BYTES, PageSource, Record},
 };
 
-use crate::{models, page_lease::is_leased, read_through::ReadThrough};
+use crate::{models, read_through::ReadThrough};
 
 /// How long a record without pages is kept after it was last declared, in milliseconds.
 const KEEP_EMPTY_MS: u64 = 60_000;
@@ -38,17 +40,13 @@ impl ReadThrough {
         if record.source() != PageSource::Readers || record.size != size {
             return Err(Error::Refused("the key has another object".into()));
         }
+        found.set_expiry(Some(self.objects.now_ms() + KEEP_EMPTY_MS));
+        if let Some(group) = group {
+            found.set_group(group);
+        }
         // A fetch ends its lease after it has stored its page, so look at the leases first.
-        let (leased, mut known) = {
-            let mut state = found.state();
-            state.expires_at = Some(self.objects.now_ms() + KEEP_EMPTY_MS);
-            state.group = group.or(state.group);
-            is_leased(&mut state, 0);
-            (
-                Vec::from_iter(state.leases.keys().copied()),
-                state.pages.clone(),
-            )
-        };
+        let leased = Vec::from_iter(found.fetches().leased());
+        let mut known = BTreeSet::from_iter(found.known_pages(..));
         let mut newest = None;
         known.retain(|index| {
             let page = self.objects.stored(&found.page_key(*index));
@@ -66,19 +64,9 @@ impl ReadThrough {
 
     /// Names the declared object with the stored key `key`.
     pub fn set_label(&self, key: &[u8], label: &FileLabel) {
-        let Some(record) = self.shared.records.current(key) else {
-            return;
-        };
-        let mut state = record.state();
-        if state.label.as_deref() == Some(label) {
-            return;
+        if let Some(record) = self.shared.records.current(key) {
+            record.set_label(label);
         }
-        let mut label = Box::new(label.clone());
-        // A hub also serves its files as blobs, which have no path.
-        if let Some(known) = state.label.take().filter(|_| label.path.is_empty()) {
-            label.path = known.path;
-        }
-        state.label = Some(label);
     }
 
     /// Returns the attributes for the object with the stored `key`, if it is a page of a named file.
@@ -86,10 +74,10 @@ impl ReadThrough {
         let owner = page_key::owner(key)?;
         let owner_key = Database::of(key).encode(owner.key);
         let record = self.shared.records.find(&owner_key, owner.id)?;
-        let label = record.state().label.clone()?;
+        let label = record.label()?;
         let model = self.shared.models.add(&label, record.record.size);
         let attributes = models::page_attributes(&label, model.bytes());
-        record.state().model = Some(model);
+        record.keep_model(model);
         attributes
     }
 
@@ -115,7 +103,7 @@ mod tests {
     /// Puts page `index` of `key` in the catalog, and returns its version.
     fn store(one: &OneNode, cache: &ReadThrough, key: &[u8], index: u64, sequence: u64) -> Version {
         let record = cache.shared.records.current(key).unwrap();
-        record.state().pages.insert(index);
+        record.add_pages([index]);
         let page = one.object_of(&record.page_key(index), sequence, 5);
         one.insert(page.clone());
         page.version()
@@ -165,8 +153,7 @@ mod tests {
                 .records
                 .current(key)
                 .unwrap()
-                .state()
-                .expires_at = Some(0);
+                .set_expiry(Some(0));
         }
         heads::retire_abandoned(cache);
         let mut kept = cache.shared.records.keys(|_| true);

@@ -21,9 +21,8 @@ const RECORD: &str = "record";
 
 /// Returns the attributes of a head of `origin`.
 pub(crate) fn head_attributes(origin: &OriginRecord) -> Option<Attributes> {
-    let state = origin.state();
     let Some(written) = &origin.written else {
-        return state.attributes.clone();
+        return origin.attributes();
     };
     let path = match written.path {
         WritePath::Back(_) => "back",
@@ -33,13 +32,13 @@ pub(crate) fn head_attributes(origin: &OriginRecord) -> Option<Attributes> {
         "{path} {} {} {} {} {}",
         origin.record.id,
         origin.record.origin?,
-        state.expires_at.unwrap_or(u64::MAX),
+        origin.expires_at().unwrap_or(u64::MAX),
         written.owner.may_pin(),
         validator::decode(&origin.record)?.revision
     );
     let etag = validator::etag(&origin.record)?;
     let own = [(RECORD, &*fields), (ORIGIN_ETAG, etag)];
-    Some(origin_attributes::with(&own, state.attributes.as_ref()?))
+    Some(origin_attributes::with(&own, &origin.attributes()?))
 }
 
 /// The label of a head that an earlier leader has stored.
@@ -109,7 +108,7 @@ impl<'a> WrittenLabel<'a> {
         written.owner.set_may_pin(self.may_pin);
         let attributes = origin_attributes::without(hidden, self.attributes);
         let origin = OriginRecord::of_write(record, written, attributes);
-        origin.state().expires_at = expires_at.filter(|at| *at != u64::MAX);
+        origin.set_expiry(expires_at.filter(|at| *at != u64::MAX));
         origin.record.is_valid().then_some(origin)
     }
 }
@@ -166,7 +165,7 @@ mod tests {
             written.owner.set_may_pin(may_pin);
             let attributes = Attributes::new([("x-amz-meta-a", "v".repeat(metadata))]).unwrap();
             let origin = OriginRecord::of_write(record, written, attributes);
-            origin.state().expires_at = Some(expires_at);
+            origin.set_expiry(Some(expires_at));
             let stored = head_attributes(&origin).unwrap();
             let label = WrittenLabel::decode(&stored, HEAD).unwrap();
             prop_assert_eq!((label.id, label.origin, label.expires_at), (id, Some(source), Some(expires_at)));

@@ -32,7 +32,7 @@ impl ReadThrough {
         let Some(found) = head.and_then(|head| head.0.origin_record().cloned()) else {
             return Ok(());
         };
-        let attributes = found.state().attributes.clone();
+        let attributes = found.attributes();
         let is_wanted = found.record.id == request.version && found.record.strong_etag().is_some();
         let (Some(attributes), true) = (attributes, is_wanted) else {
             return Ok(());
@@ -47,8 +47,7 @@ impl ReadThrough {
         held.objects.delete_consumed(parts);
         let written = Written::new(key, record.size, WritePath::Through, slices);
         let adopted = adoption::adopt(&held, record, written, attributes).await;
-        let confirmed_at = found.state().confirmed_at;
-        if let Some(at) = confirmed_at {
+        if let Some(at) = found.confirmed_at() {
             adopted.confirm(at);
         }
         Ok(())

@@ -262,7 +262,7 @@ impl Keyspace {
         };
         // A head's own attributes are those of its label.
         let attributes = match readable.record {
-            Some(origin) => origin.state().attributes.clone(),
+            Some(origin) => origin.attributes(),
             // Those of a page only name its file for the leader.
             None if found.0.is_page() => None,
             None => found.0.attributes().cloned(),

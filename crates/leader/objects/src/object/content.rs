@@ -197,7 +197,7 @@ impl Object {
     /// Returns the end of its time to live in Unix milliseconds. The head of a
     /// [written](super::Written) object stays beyond that.
     pub fn valid_until(&self) -> Option<u64> {
-        let of_record = || self.origin_record()?.state().expires_at;
+        let of_record = || self.origin_record()?.expires_at();
         self.expiration.at_ms().or_else(of_record)
     }
 

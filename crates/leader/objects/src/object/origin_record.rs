@@ -11,11 +11,10 @@ use std::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
-    time::Instant,
 };
 
 use bytes::Bytes;
-use infinicache_host::clock;
+
 use infinicache_membership::list_label::ListLabel;
 use infinicache_wire::{
     Attributes,
@@ -23,7 +22,7 @@ use infinicache_wire::{
 };
 use parking_lot::{Mutex, MutexGuard};
 
-use super::{OriginRecord, Slice, Written, record_state::RecordState};
+use super::{OriginRecord, Slice, Written, fetches::Fetches};
 use crate::keys::page_key::{self, UNKNOWN_SIZE};
 
 impl OriginRecord {
@@ -38,6 +37,7 @@ impl OriginRecord {
             has_changed: AtomicBool::new(false),
             uncounted: AtomicU64::new(0),
             state: Mutex::default(),
+            fetches: Mutex::default(),
         }
     }
 
@@ -53,9 +53,8 @@ impl OriginRecord {
     pub fn of_write(record: Record, written: Written, attributes: Attributes) -> Self {
         let mut origin = Self::new(written.owner.key.clone(), record, true);
         origin.written = Some(Box::new(written));
-        let state = origin.state.get_mut();
-        state.attributes = Some(attributes);
-        state.is_confirmed = true;
+        origin.set_attributes(Some(attributes));
+        origin.renew(None);
         origin
     }
 
@@ -78,7 +77,7 @@ impl OriginRecord {
 
     /// Returns the stored keys of the pages that may be in the catalog.
     pub fn page_keys(&self) -> impl Iterator<Item = Bytes> {
-        let pages = self.state().pages.clone();
+        let pages = self.known_pages(..);
         pages.into_iter().map(|index| self.page_key(index))
     }
 
@@ -102,17 +101,9 @@ impl OriginRecord {
         !self.has_changed.swap(true, Relaxed)
     }
 
-    /// Records that a request for this object, which began at `at`, found this version.
-    pub fn confirm(&self, at: Instant) {
-        let mut state = self.state();
-        state.confirmed_at = state.confirmed_at.max(Some(at));
-        state.described_second =
-            clock::unix_seconds().saturating_sub((clock::now() - at).as_secs());
-    }
-
-    /// Locks what changes while the record exists.
-    pub fn state(&self) -> MutexGuard<'_, RecordState> {
-        self.state.lock()
+    /// Locks the leases on its pages, and the state of its downloads.
+    pub fn fetches(&self) -> MutexGuard<'_, Fetches> {
+        self.fetches.lock()
     }
 }
 

@@ -1,72 +1,38 @@
-//! The state of the fetches and checks of an origin's object.
+//! What the leader has learned about one version of an origin's object: its pages, its metadata and its age.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt,
+    collections::BTreeSet,
+    fmt, mem,
+    ops::RangeBounds,
     sync::{Arc, OnceLock},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use infinicache_host::clock;
-use infinicache_pages::PageError;
 use infinicache_wire::{Attributes, contents::FileLabel};
 use tokio_util::sync::CancellationToken;
 
-/// The mutable part of an [`OriginRecord`](super::OriginRecord).
-#[derive(Debug, Default)]
-pub struct RecordState {
-    /// The pages that may be in the catalog.
-    pub pages: BTreeSet<u64>,
-    /// The pages that are being fetched.
-    pub leases: BTreeMap<u64, LeaseState>,
-    /// The number of the newest lease on a page.
-    pub last_lease: u64,
-    /// The pages that readers have announced, while a task is fetching them.
-    pub announced: Option<BTreeSet<u64>>,
-    /// When a waiting reader last caused an announcement.
-    pub contended_at: Option<Instant>,
-    /// The group that its readers have named.
-    pub group: Option<u64>,
-    /// The name that its last reader has given it, if it is a mirrored file.
-    pub label: Option<Box<FileLabel>>,
-    /// Keeps the sizes of its model's files in memory, once a page has been stored.
-    pub model: Option<Arc<dyn fmt::Debug + Send + Sync>>,
-    /// True if the last attempt to store a page failed.
-    pub is_store_failing: bool,
-    /// True while the head is being written to the nodes.
-    pub is_storing_head: bool,
-    /// True if the object can only be downloaded from its start.
-    pub is_sequential: bool,
-    /// The next page of the sequential download that is running.
-    pub pass: Option<u64>,
-    /// True if readers must wait for that download, because the version will not last.
-    pub is_pass_exclusive: bool,
-    /// The error that ended the last such download, and its time.
-    pub pass_error: Option<(PageError, Instant)>,
-    /// The hashes of the blocks that were downloaded so far, if the origin cannot confirm the
-    /// version. `None` if they were lost with the previous leader.
-    pub hashes: Option<Vec<u64>>,
-    /// When the head expires or has expired, in Unix milliseconds.
-    pub expires_at: Option<u64>,
-    /// True if this leader has had a head for it, so it is known not to have been deleted.
-    pub is_confirmed: bool,
-    /// The attributes that each new head gets. `None` if no head of it was recovered.
-    pub attributes: Option<Attributes>,
-    /// When the last request began whose response showed that the origin has this version.
-    pub confirmed_at: Option<Instant>,
-    /// When the last such request for this object alone began, in Unix seconds.
-    pub described_second: u64,
-    /// True if listings show it differently, as they may a flushed write, so that it must not cause any.
-    pub is_unlisted: bool,
-    /// The last check that a read has started.
-    pub check: Option<Arc<Check>>,
-}
+use super::OriginRecord;
 
-impl RecordState {
-    /// Returns whether missing pages come from a download that starts at the first byte.
-    pub fn is_in_one_pass(&self) -> bool {
-        self.is_sequential || self.is_pass_exclusive
-    }
+/// The mutable part of an [`OriginRecord`].
+#[derive(Debug, Default)]
+pub(super) struct RecordState {
+    /// The pages that may be in the catalog.
+    pages: BTreeSet<u64>,
+    group: Option<u64>,
+    label: Option<Box<FileLabel>>,
+    model: Option<Arc<dyn fmt::Debug + Send + Sync>>,
+    is_storing_head: bool,
+    expires_at: Option<u64>,
+    is_confirmed: bool,
+    attributes: Option<Attributes>,
+    confirmed_at: Option<Instant>,
+    /// When the last request for this object alone began that found this version, in Unix seconds.
+    described_second: u64,
+    /// True if listings show it differently, as they may a flushed write, so that it must not cause any.
+    is_unlisted: bool,
+    /// The last check that a read has started.
+    check: Option<Arc<Check>>,
 }
 
 /// A request that asks the origin whether a version is current. Concurrent reads share it.
@@ -80,24 +46,159 @@ pub struct Check {
     pub is_current: OnceLock<bool>,
 }
 
-impl Check {
-    /// Returns a check that begins now.
-    pub fn begin() -> Self {
-        Self {
+impl OriginRecord {
+    /// Takes over the pages and fetches of `other`, which described this version before its size was known.
+    pub fn take_state_of(&mut self, other: &Self) {
+        *self.fetches.get_mut() = mem::take(&mut other.fetches());
+        *self.state.get_mut() = mem::take(&mut other.state.lock());
+    }
+
+    /// Records that these pages may be in the catalog from now on.
+    pub fn add_pages(&self, indexes: impl IntoIterator<Item = u64>) {
+        self.state.lock().pages.extend(indexes);
+    }
+
+    /// Returns the pages within `range` that may be in the catalog, in order.
+    pub fn known_pages(&self, range: impl RangeBounds<u64>) -> Vec<u64> {
+        self.state.lock().pages.range(range).copied().collect()
+    }
+
+    /// Returns the number of all such pages.
+    pub fn known_page_count(&self) -> usize {
+        self.state.lock().pages.len()
+    }
+
+    /// Returns the attributes that clients see, or `None` if no head of this version was recovered.
+    pub fn attributes(&self) -> Option<Attributes> {
+        self.state.lock().attributes.clone()
+    }
+
+    /// Sets the attributes that each new head gets.
+    pub fn set_attributes(&self, attributes: Option<Attributes>) {
+        self.state.lock().attributes = attributes;
+    }
+
+    /// Returns when the head expires or has expired, in Unix milliseconds.
+    pub fn expires_at(&self) -> Option<u64> {
+        self.state.lock().expires_at
+    }
+
+    /// Returns how long ago the head expired. That is zero until it does.
+    pub fn expired_for(&self, now_ms: u64) -> Duration {
+        Duration::from_millis(now_ms.saturating_sub(self.expires_at().unwrap_or(u64::MAX)))
+    }
+
+    /// Changes the time of expiry, without a statement about the origin.
+    pub fn set_expiry(&self, at_ms: Option<u64>) {
+        self.state.lock().expires_at = at_ms;
+    }
+
+    /// Records that this version has a head, which expires at `at_ms`.
+    pub fn renew(&self, at_ms: Option<u64>) {
+        let mut state = self.state.lock();
+        state.expires_at = at_ms;
+        state.is_confirmed = true;
+    }
+
+    /// Ends the time to live, because the origin may no longer have this version.
+    pub fn withdraw(&self, now_ms: u64) {
+        let mut state = self.state.lock();
+        state.expires_at = Some(now_ms);
+        state.is_confirmed = false;
+    }
+
+    /// Returns whether this leader has had a head for it since it was last withdrawn. Only then may it be served in an
+    /// outage of the origin.
+    pub fn is_confirmed(&self) -> bool {
+        self.state.lock().is_confirmed
+    }
+
+    /// Returns when the last request began whose response showed that the origin has this version.
+    pub fn confirmed_at(&self) -> Option<Instant> {
+        self.state.lock().confirmed_at
+    }
+
+    /// Records that a request for this object, which began at `at`, found this version.
+    pub fn confirm(&self, at: Instant) {
+        let mut state = self.state.lock();
+        state.confirmed_at = state.confirmed_at.max(Some(at));
+        state.described_second =
+            clock::unix_seconds().saturating_sub((clock::now() - at).as_secs());
+    }
+
+    /// Records whether a listing that began at `at` has this version. Returns whether that confirms it anew.
+    pub fn record_listing(&self, at: Instant, is_listed: bool) -> bool {
+        let mut state = self.state.lock();
+        let is_newer = state.confirmed_at < Some(at);
+        if is_newer && is_listed {
+            state.confirmed_at = Some(at);
+        }
+        state.is_unlisted |= is_newer && !is_listed;
+        is_newer && is_listed
+    }
+
+    /// Returns whether listings agree with the attributes, and those were seen at or after this Unix time.
+    pub fn is_listable_since(&self, second: u64) -> bool {
+        let state = self.state.lock();
+        state.described_second >= second && !state.is_unlisted
+    }
+
+    /// Returns the last check if it began at a time that `is_recent`, or else a new one, which the caller must run.
+    /// The flag is true for a new one.
+    pub fn join_check(&self, is_recent: impl Fn(Instant) -> bool) -> (Arc<Check>, bool) {
+        let mut state = self.state.lock();
+        if let Some(check) = state.check.as_ref().filter(|check| is_recent(check.began)) {
+            return (check.clone(), false);
+        }
+        let check = Arc::new(Check {
             began: clock::now(),
             ended: CancellationToken::new(),
             is_current: OnceLock::new(),
-        }
+        });
+        (state.check.insert(check).clone(), true)
     }
-}
 
-/// The current lease on a page.
-#[derive(Clone, Copy, Debug)]
-pub struct LeaseState {
-    /// Tells this lease from later ones on the same page.
-    pub number: u64,
-    /// `None` for a fetch in this process, which cannot stop without ending its lease.
-    pub until: Option<Instant>,
-    /// True if the page goes straight to the nodes, so that the leader cannot serve it before it is stored.
-    pub is_streamed: bool,
+    /// Claims the right to write the head to the nodes. Returns `false` if a task is doing that.
+    pub fn begin_storing_head(&self) -> bool {
+        !mem::replace(&mut self.state.lock().is_storing_head, true)
+    }
+
+    /// Ends that claim.
+    pub fn end_storing_head(&self) {
+        self.state.lock().is_storing_head = false;
+    }
+
+    /// Returns the group of objects that its readers have named.
+    pub fn group(&self) -> Option<u64> {
+        self.state.lock().group
+    }
+
+    /// Records the group that a reader has named.
+    pub fn set_group(&self, group: u64) {
+        self.state.lock().group = Some(group);
+    }
+
+    /// Returns the name that its last reader has given it, if it is a mirrored file.
+    pub fn label(&self) -> Option<FileLabel> {
+        self.state.lock().label.as_deref().cloned()
+    }
+
+    /// Names a mirrored file.
+    pub fn set_label(&self, label: &FileLabel) {
+        let mut state = self.state.lock();
+        if state.label.as_deref() == Some(label) {
+            return;
+        }
+        let mut label = Box::new(label.clone());
+        // A hub also serves its files as blobs, which have no path.
+        if let Some(known) = state.label.take().filter(|_| label.path.is_empty()) {
+            label.path = known.path;
+        }
+        state.label = Some(label);
+    }
+
+    /// Keeps the sizes of its `model`'s files in memory for as long as this record exists.
+    pub fn keep_model(&self, model: Arc<dyn fmt::Debug + Send + Sync>) {
+        self.state.lock().model = Some(model);
+    }
 }

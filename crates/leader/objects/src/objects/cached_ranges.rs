@@ -37,7 +37,7 @@ impl Objects {
         counts: fn(&Object) -> bool,
     ) -> Vec<Range<u64>> {
         let record = &origin.record;
-        let known = Vec::from_iter(origin.state().pages.range(record.pages_of(range)).copied());
+        let known = origin.known_pages(record.pages_of(range));
         let has_page = |index: &u64| {
             self.stored(&origin.page_key(*index))
                 .is_some_and(|page| counts(&page))

@@ -77,7 +77,7 @@ impl CommitRecord {
         let mut expiry = before.expiration().entry();
         // A plain value is never revalidated, so it must end when the record is due.
         if let (Some(origin), None) = (before.origin_record(), &content) {
-            expiry.at_ms = origin.state().expires_at.unwrap_or(0);
+            expiry.at_ms = origin.expires_at().unwrap_or(0);
         }
         Self {
             geometry: Geometry::new(size, code),

@@ -146,7 +146,7 @@ impl Objects {
             Expiration::new(expires_at, 0),
             self.shared.reclaimer.clone(),
         );
-        head.with_attributes(record.state().attributes.clone())
+        head.with_attributes(record.attributes())
             .with_content(Some(Content::Paged(record.clone())))
     }
 

@@ -53,8 +53,7 @@ pub(super) fn known_version(origin: &OriginRecord) -> Option<ObjectInfo> {
     // An earlier release kept the time only with the head. It also gave old pages a new time, so the time
     // cannot vouch for pages that their ETag does not.
     if info.revision.is_empty() && info.has_hash() {
-        let state = origin.state();
-        let attributes = state.attributes.as_ref();
+        let attributes = origin.attributes();
         info.revision.time = attributes.and_then(|all| all.get(LAST_MODIFIED)?.parse().ok());
     }
     Some(info)
@@ -125,7 +124,7 @@ mod tests {
             ("D7".into(), None, "6", false),
         ] {
             let cached = OriginRecord::new("key".into(), record(Some(validator)), true);
-            cached.state().attributes = Attributes::new([(LAST_MODIFIED, "7")]).ok();
+            cached.set_attributes(Attributes::new([(LAST_MODIFIED, "7")]).ok());
             let current = ObjectInfo {
                 size: Some(5),
                 etag: etag.map(str::to_owned),
