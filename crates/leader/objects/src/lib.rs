@@ -1,12 +1,11 @@
 //! The objects of an infinicache leader: the catalog, placement, commits, eviction and capacity.
 //!
 //! [`Objects`] stores values on the nodes of a pool. It knows neither client protocols nor origins' clients, and no
-//! feature that is built on it: a feature says what its objects need through [`ObjectOwner`]. It leaves waking nodes and
-//! membership to `infinicache-pool`, and moving bytes to `infinicache-engine`.
+//! feature that is built on it: a feature says what its objects need through [`ObjectOwner`]. It leaves the encoding of
+//! keys to `infinicache-keys`, waking nodes and membership to `infinicache-pool`, and moving bytes to `infinicache-engine`.
 //!
 //! In reading order:
 //!
-//! - `keys`: how tenants, databases and internal objects are encoded in keys; `role`: what an object is for;
 //! - `object`: one object, and the lists and records that it refers to;
 //! - `metadata`: the catalog, key locks, tombstones, leases and quotas; `policies`: settings by key prefix;
 //! - `objects`: the operations; `owner`: the interface to features;
@@ -22,15 +21,17 @@ mod capacity;
 pub mod fixture;
 mod gc_queue;
 mod hosts;
-mod keys;
+
 mod metadata;
 mod metrics;
 mod object;
 mod objects;
 mod owner;
 mod policies;
-mod role;
+
 mod traffic;
+
+use infinicache_keys::{self as keys, role};
 
 pub use crate::{
     background_tasks::BackgroundTasks,

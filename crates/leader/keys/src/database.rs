@@ -34,7 +34,7 @@ impl Database {
     pub const COUNT: usize = 16;
 
     /// The number of hidden databases.
-    pub(crate) const HIDDEN: usize = HiddenDatabase::ALL.len();
+    pub const HIDDEN: usize = HiddenDatabase::ALL.len();
 
     /// The hidden database of multipart uploads.
     pub const UPLOADS: Self = Self::hidden(HiddenDatabase::Uploads);
@@ -72,7 +72,7 @@ impl Database {
     }
 
     /// Returns the stored form of a key as `Bytes`, without copying if it is unchanged.
-    pub(crate) fn encode_owned(self, key: &Bytes) -> Bytes {
+    pub fn encode_owned(self, key: &Bytes) -> Bytes {
         match self.encode(key) {
             Cow::Borrowed(_) => key.clone(),
             Cow::Owned(stored) => stored.into(),

@@ -11,7 +11,7 @@
 use bytes::{Buf, BufMut, Bytes};
 use infinicache_wire::{Version, pages::Record};
 
-use super::database::Database;
+use crate::database::Database;
 
 const END_OF_KEY: u8 = 0xff;
 const KIND: u8 = b'G';
@@ -45,7 +45,7 @@ pub fn encode(owner: &[u8], record: &Record, size: u64, index: u64) -> Bytes {
 }
 
 /// Returns the size of the whole object if a stored key is that of a page.
-pub(crate) fn object_size(stored: &[u8]) -> Option<u64> {
+pub fn object_size(stored: &[u8]) -> Option<u64> {
     let end = stored.last_chunk::<25>().filter(|_| is_page(stored))?;
     Some((&end[..]).get_u64_le())
 }
@@ -104,7 +104,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::keys::{internal_key::InternalKey, namespace::Namespace};
+    use crate::{internal_key::InternalKey, namespace::Namespace};
 
     proptest! {
         #[test]

@@ -97,7 +97,8 @@ impl<T> FromIterator<(Prefix, T)> for PerTenant<T> {
 }
 
 impl<T> PerTenant<T> {
-    pub(crate) fn is_empty(&self) -> bool {
+    /// Returns whether no prefix has a value.
+    pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
@@ -111,11 +112,13 @@ impl<T> PerTenant<T> {
         self.0.iter_mut()
     }
 
-    pub(crate) fn get(&self, prefix: &Prefix) -> Option<&T> {
+    /// Returns the value of exactly `prefix`.
+    pub fn get(&self, prefix: &Prefix) -> Option<&T> {
         self.0.get(prefix)
     }
 
-    pub(crate) fn remove(&mut self, prefix: &Prefix) -> Option<T> {
+    /// Removes and returns the value of exactly `prefix`.
+    pub fn remove(&mut self, prefix: &Prefix) -> Option<T> {
         self.0.remove(prefix)
     }
 
@@ -131,7 +134,7 @@ impl<T> PerTenant<T> {
 
     /// Returns all entries whose prefix matches a name, longest first. Unlike tenant prefixes,
     /// policy prefixes can be nested.
-    pub(crate) fn matching(&self, mut full: &[u8]) -> impl Iterator<Item = (&Prefix, &T)> {
+    pub fn matching(&self, mut full: &[u8]) -> impl Iterator<Item = (&Prefix, &T)> {
         std::iter::from_fn(move || {
             while !full.is_empty() {
                 let last = self
@@ -154,7 +157,7 @@ impl<T> PerTenant<T> {
     }
 
     /// Calls `change` on every entry whose prefix matches a name.
-    pub(crate) fn update_matching(&mut self, mut full: &[u8], mut change: impl FnMut(&mut T)) {
+    pub fn update_matching(&mut self, mut full: &[u8], mut change: impl FnMut(&mut T)) {
         loop {
             let Some(length) = self.matching(full).next().map(|it| it.0.len()) else {
                 return;

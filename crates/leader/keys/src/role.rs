@@ -1,12 +1,12 @@
 //! What an object is for. Its role follows from its stored key, so no label has it.
 //!
-//! Only this module and the [owners](crate::ObjectOwner) read a role from a key. That happens when a write opens or an
+//! Only this module and the owners of journals read a role from a key. That happens when a write opens or an
 //! object is recovered.
 
 use infinicache_membership::label::OlderRelease;
 use infinicache_wire::hidden_database::{self, PINS_KEY};
 
-use crate::keys::{database::Database, internal_key, page_key};
+use crate::{database::Database, internal_key, page_key};
 
 /// The purpose of an object. `docs/design/internals.md` says who creates, protects, evicts and recovers each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +43,7 @@ pub struct ObjectKey<'a> {
 
 impl Role {
     /// Returns the role of a stored key that no owner claims.
-    pub(crate) fn of(stored: &[u8]) -> Self {
+    pub fn of(stored: &[u8]) -> Self {
         if Database::is_internal(stored) {
             return match stored {
                 _ if page_key::is_page(stored) => Self::Page,
@@ -61,14 +61,15 @@ impl Role {
     }
 
     /// Returns whether no client can name such an object.
-    pub(crate) fn is_internal(self) -> bool {
+    pub fn is_internal(self) -> bool {
         matches!(
             self,
             Self::Extent | Self::Page | Self::Marker | Self::Journal(_)
         )
     }
 
-    pub(crate) fn is_journal(self) -> bool {
+    /// Returns whether such an object is in a journal.
+    pub fn is_journal(self) -> bool {
         matches!(self, Self::Journal(_))
     }
 }
@@ -78,7 +79,7 @@ mod tests {
     use infinicache_wire::{Version, pages::Record};
 
     use super::*;
-    use crate::keys::internal_key::{FlushScope, InternalKey};
+    use crate::internal_key::{FlushScope, InternalKey};
 
     #[test]
     fn each_kind_of_key_has_its_role() {

@@ -13,7 +13,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
-use super::{database::Database, tenant::Prefix};
+use crate::{database::Database, tenant::Prefix};
 
 /// The set of keys that a client can access.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -16,7 +16,7 @@
 use bytes::{Buf, BufMut, Bytes};
 use infinicache_wire::Version;
 
-use super::{database::Database, tenant::Prefix};
+use crate::{database::Database, tenant::Prefix};
 
 const END_OF_KEY: u8 = 0xff;
 const ALL_DATABASES: u8 = 0xff;
@@ -38,11 +38,11 @@ pub enum InternalKey {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PieceId {
     /// A commit counter, which is never reused.
-    pub(crate) id: u64,
+    pub id: u64,
     /// The id of the piece written before it, or 0 for the first.
-    pub(crate) previous: u64,
+    pub previous: u64,
     /// The byte offset of the piece in the value.
-    pub(crate) offset: u64,
+    pub offset: u64,
 }
 
 /// The keys that a flush removes.
@@ -158,7 +158,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::keys::namespace::Namespace;
+    use crate::namespace::Namespace;
 
     proptest! {
         #[test]
