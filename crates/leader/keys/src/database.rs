@@ -84,9 +84,16 @@ impl Database {
         [MARK, self.0 | INTERNAL]
     }
 
-    /// Returns whether a stored key is internal.
-    pub fn is_internal(stored: &[u8]) -> bool {
-        matches!(stored, [MARK, (INTERNAL..), ..])
+    /// Returns a stored key without its database, or `None` if it is not internal.
+    pub(crate) fn internal_body(stored: &[u8]) -> Option<&[u8]> {
+        matches!(stored, [MARK, (INTERNAL..), ..]).then(|| Self::key(stored))
+    }
+
+    /// Returns a stored key without its database, or `None` if it is internal.
+    pub(crate) fn client_key(stored: &[u8]) -> Option<&[u8]> {
+        Self::internal_body(stored)
+            .is_none()
+            .then(|| Self::key(stored))
     }
 
     /// Returns the database of a stored key.

@@ -57,9 +57,8 @@ pub struct FlushScope {
 impl FlushScope {
     /// Returns whether a stored key is in this scope.
     pub fn contains(&self, stored: &[u8]) -> bool {
-        !Database::is_internal(stored)
-            && self.database.is_none_or(|it| it == Database::of(stored))
-            && self.prefix.strip(Database::key(stored)).is_some()
+        self.database.is_none_or(|it| it == Database::of(stored))
+            && Database::client_key(stored).is_some_and(|key| self.prefix.strip(key).is_some())
     }
 }
 
@@ -102,7 +101,7 @@ impl InternalKey {
 
     /// Parses a stored key. Returns `None` if it is not an internal key of a known kind.
     pub fn decode(stored: &[u8]) -> Option<Self> {
-        let body = Database::is_internal(stored).then(|| Database::key(stored))?;
+        let body = Database::internal_body(stored)?;
         let prefix = |bytes: &[u8]| Prefix::new(bytes.strip_prefix(&[END_OF_KEY])?);
         let owner = |key: &[u8]| {
             let owner = Database::of(stored).encode(key.strip_suffix(&[END_OF_KEY])?);
@@ -148,10 +147,8 @@ impl InternalKey {
     }
 }
 
-/// Returns whether an internal key is that of an extent or a piece.
-pub(crate) fn is_extent(stored: &[u8]) -> bool {
-    matches!(stored.last(), Some(b'E' | b'P'))
-}
+/// The last bytes of the keys of extents and of pieces.
+pub(crate) const EXTENT_KINDS: [u8; 2] = *b"EP";
 
 #[cfg(test)]
 mod tests {

@@ -49,9 +49,10 @@ impl Namespace {
 
     /// Returns a stored key as the client sees it, or `None` if it is outside this namespace.
     pub fn decode<'a>(&self, stored: &'a [u8]) -> Option<&'a [u8]> {
-        let is_here = Database::of(stored) == self.database && !Database::is_internal(stored);
-        let full = is_here.then(|| Database::key(stored))?;
-        self.prefix.strip(full)
+        if Database::of(stored) != self.database {
+            return None;
+        }
+        self.prefix.strip(Database::client_key(stored)?)
     }
 }
 

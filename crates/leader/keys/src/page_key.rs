@@ -14,7 +14,7 @@ use infinicache_wire::{Version, pages::Record};
 use crate::database::Database;
 
 const END_OF_KEY: u8 = 0xff;
-const KIND: u8 = b'G';
+pub(crate) const KIND: u8 = b'G';
 
 /// The size in the keys of an object whose length was known only after its download.
 pub const UNKNOWN_SIZE: u64 = u64::MAX;
@@ -22,9 +22,9 @@ pub const UNKNOWN_SIZE: u64 = u64::MAX;
 /// The maximum length of a validator in bytes.
 pub const MAX_VALIDATOR_LEN: usize = u8::MAX as usize;
 
-/// Returns whether a stored key is that of a page.
-pub fn is_page(stored: &[u8]) -> bool {
-    Database::is_internal(stored) && stored.last() == Some(&KIND)
+/// Returns the stored key of a page without its database, or `None` for any other key.
+fn body(stored: &[u8]) -> Option<&[u8]> {
+    Database::internal_body(stored).filter(|body| body.last() == Some(&KIND))
 }
 
 /// Returns the key of page `index` of the object with the stored key `owner`.
@@ -46,7 +46,7 @@ pub fn encode(owner: &[u8], record: &Record, size: u64, index: u64) -> Bytes {
 
 /// Returns the size of the whole object if a stored key is that of a page.
 pub fn object_size(stored: &[u8]) -> Option<u64> {
-    let end = stored.last_chunk::<25>().filter(|_| is_page(stored))?;
+    let end = body(stored)?.last_chunk::<25>()?;
     Some((&end[..]).get_u64_le())
 }
 
@@ -62,8 +62,7 @@ pub struct PageOwner<'a> {
 
 /// Like [`decode`], but does not allocate.
 pub fn owner(stored: &[u8]) -> Option<PageOwner<'_>> {
-    let body = is_page(stored).then(|| Database::key(stored))?;
-    let (body, numbers) = body.split_last_chunk::<50>()?;
+    let (body, numbers) = body(stored)?.split_last_chunk::<50>()?;
     let mut numbers = &numbers[..];
     let key = &body[..body.len().checked_sub(numbers.get_u8().into())?];
     // The ID of the origin.
@@ -80,8 +79,7 @@ pub fn owner(stored: &[u8]) -> Option<PageOwner<'_>> {
 
 /// Returns the owner, record and page number in a stored key, or `None` if it is not a page's.
 pub fn decode(stored: &[u8]) -> Option<(Bytes, Record, u64)> {
-    let body = is_page(stored).then(|| Database::key(stored))?;
-    let (body, numbers) = body.split_last_chunk::<50>()?;
+    let (body, numbers) = body(stored)?.split_last_chunk::<50>()?;
     let mut numbers = &numbers[..];
     let (key, validator) = body.split_at(body.len().checked_sub(numbers.get_u8().into())?);
     let owner = Database::of(stored).encode(key.strip_suffix(&[END_OF_KEY])?);

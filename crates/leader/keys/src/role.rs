@@ -44,10 +44,10 @@ pub struct ObjectKey<'a> {
 impl Role {
     /// Returns the role of a stored key that no owner claims.
     pub fn of(stored: &[u8]) -> Self {
-        if Database::is_internal(stored) {
-            return match stored {
-                _ if page_key::is_page(stored) => Self::Page,
-                _ if internal_key::is_extent(stored) => Self::Extent,
+        if let Some(body) = Database::internal_body(stored) {
+            return match body.last() {
+                Some(&page_key::KIND) => Self::Page,
+                Some(kind) if internal_key::EXTENT_KINDS.contains(kind) => Self::Extent,
                 _ => Self::Marker,
             };
         }
@@ -111,7 +111,7 @@ mod tests {
             ),
         ] {
             assert_eq!(Role::of(&key), role, "{}", key.escape_ascii());
-            assert_eq!(role.is_internal(), Database::is_internal(&key));
+            assert_eq!(role.is_internal(), Database::internal_body(&key).is_some());
         }
     }
 }

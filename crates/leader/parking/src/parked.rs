@@ -75,10 +75,10 @@ impl Directory for ParkedValue {
     }
 
     fn find(&self, query: PageQuery) -> BoxFuture<'_, Result<Page, PageError>> {
-        let current = self.cache.objects.stored(self.object.key());
+        let current = self.cache.objects.on_nodes(self.object.key());
         let restored = current.filter(|it| {
             let is_copy = it.version() == self.record.id && !Arc::ptr_eq(it, &self.object);
-            is_copy && !it.residence.is_parked() && query.intent != Intent::Bypass
+            is_copy && query.intent != Intent::Bypass
         });
         let page = match (restored, query.intent) {
             (Some(restored), intent) => {

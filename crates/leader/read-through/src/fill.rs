@@ -23,7 +23,7 @@ use std::{
 use bytes::Bytes;
 use infinicache_engine::Error;
 use infinicache_host::{clock, fail_point, task};
-use infinicache_objects::ObjectRef;
+use infinicache_objects::{ObjectRef, OriginRecord};
 use infinicache_pages::PageError;
 use infinicache_wire::pages::Offsets;
 use tokio::time;
@@ -58,20 +58,24 @@ struct Miss<'a> {
     freshness: Freshness,
 }
 
-/// Returns whether `found` may be served, as opposed to being the head of a version that is gone
-/// or overdue, or of an origin that the policy no longer names.
-pub(crate) fn is_usable(cache: &ReadThrough, found: &ObjectRef) -> bool {
-    found.0.origin_record().is_none_or(|it| {
-        let source = cache.shared.sources.of(&it.key);
-        !heads::is_overdue(cache, it)
-            && source.map_or(!it.has_changed(), |(source, _)| {
-                it.may_be_current_at(source.id())
-            })
-    })
+/// Returns whether `record` may be served, as opposed to being a version that is gone or overdue, or of an origin that
+/// the policy no longer names.
+pub(crate) fn is_usable(cache: &ReadThrough, record: &Arc<OriginRecord>) -> bool {
+    let source = cache.shared.sources.of(&record.key);
+    !heads::is_overdue(cache, record)
+        && source.map_or(!record.has_changed(), |(source, _)| {
+            record.may_be_current_at(source.id())
+        })
 }
 
-fn usable(cache: &ReadThrough, key: &[u8]) -> Option<ObjectRef> {
-    cache.objects.find(key).filter(|it| is_usable(cache, it))
+/// Returns the value of `key` if it may be served, with its record if it is an origin's object.
+fn usable(cache: &ReadThrough, key: &[u8]) -> Option<(ObjectRef, Option<Arc<OriginRecord>>)> {
+    let found = cache.objects.find(key)?;
+    let record = found.0.origin_record().cloned();
+    record
+        .as_ref()
+        .is_none_or(|record| is_usable(cache, record))
+        .then_some((found, record))
 }
 
 impl Fills {
@@ -123,13 +127,12 @@ impl Fills {
             token.ended.cancelled().await;
             match token.result.get() {
                 Some(Ok(found)) if freshness.accepts(token.created) => return Ok(found.clone()),
-                None | Some(Ok(_) | Err(PageError::Changed)) => {
-                    if let Some(found) = usable(cache, key)
-                        && revalidation::confirm(cache, source, &found, freshness).await
-                    {
-                        return Ok(Some(found));
-                    }
-                }
+                None | Some(Ok(_) | Err(PageError::Changed)) => match usable(cache, key) {
+                    Some((_, Some(record)))
+                        if !revalidation::confirm(cache, source, &record, freshness).await => {}
+                    Some((found, _)) => return Ok(Some(found)),
+                    None => {}
+                },
                 Some(Err(PageError::Unavailable(_))) if let Some(stale) = fall_back(true) => {
                     cache.shared.metrics.stale_reads.inc();
                     return Ok(stale);

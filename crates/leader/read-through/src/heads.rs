@@ -77,7 +77,7 @@ fn is_withdrawn(cache: &ReadThrough, record: &Arc<OriginRecord>) -> bool {
 
 /// Writes the head of `record` to the nodes in the background, unless it is there already.
 pub(crate) fn store(cache: &ReadThrough, record: &Arc<OriginRecord>) {
-    if current(cache, record).is_some_and(|head| head.residence.is_parked()) {
+    if lacks_chunks(cache, record) == Some(true) {
         write(cache, record);
     }
 }
@@ -161,11 +161,19 @@ fn current(cache: &ReadThrough, record: &Arc<OriginRecord>) -> Option<Arc<Object
     Arc::ptr_eq(head.origin_record()?, record).then_some(head)
 }
 
+/// Returns whether only this leader has the head of `record`, or `None` if there is no head.
+fn lacks_chunks(cache: &ReadThrough, record: &Arc<OriginRecord>) -> Option<bool> {
+    Some(current(cache, record)?.residence.is_parked())
+}
+
 /// Drops an idle head that has no bytes, and takes one off the nodes if it is due to be parked.
-pub(crate) fn maintain(cache: &ReadThrough, head: &Arc<Object>, idle: Duration, should_park: bool) {
-    let Some(record) = head.origin_record() else {
-        return;
-    };
+pub(crate) fn maintain(
+    cache: &ReadThrough,
+    head: &Arc<Object>,
+    record: &Arc<OriginRecord>,
+    idle: Duration,
+    should_park: bool,
+) {
     if idle >= FORGET_AFTER && head.would_free(1) && !cache.objects.has_bytes(record) {
         cache.objects.discard(head, "evicted");
     } else if record.written.is_some() && is_withdrawn(cache, record) {
@@ -216,8 +224,7 @@ pub(crate) fn retire_abandoned(cache: &ReadThrough) {
         if rewrites < MAX_REWRITES
             && needs_stored_head(cache, &record)
             && !is_withdrawn(cache, &record)
-            && current(cache, &record)
-                .map_or(record.record.size > 0, |head| head.residence.is_parked())
+            && lacks_chunks(cache, &record).unwrap_or(record.record.size > 0)
         {
             rewrites += 1;
             write(cache, &record);

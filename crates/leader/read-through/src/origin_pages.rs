@@ -252,6 +252,12 @@ impl ReadThrough {
         })
     }
 
+    /// Like [`Self::find_at`], but ignores a parked page.
+    pub fn find_on_nodes(&self, origin: &OriginRecord, offset: u64) -> Option<StoredExtent> {
+        self.find_at(origin, offset)
+            .filter(|stored| !stored.extent.0.residence.is_parked())
+    }
+
     /// Finds a page for another process. What that process cannot fetch, the leader relays.
     pub fn find_remote(
         &self,

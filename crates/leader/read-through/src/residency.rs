@@ -51,9 +51,8 @@ impl ReadThrough {
             let mut fetches = record.fetches();
             fetches.has_announced() || fetches.leased().len() > 0
         };
-        let gaps = self.objects.missing_on_nodes(record);
         Warming {
-            missing: gaps.iter().map(|gap| gap.end - gap.start).sum(),
+            missing: self.objects.bytes_missing_on_nodes(record),
             is_running,
         }
     }

@@ -35,25 +35,23 @@ impl ReadThrough {
         found: Option<ObjectRef>,
         offsets: Offsets,
     ) -> Result<Option<ObjectRef>, Error> {
-        if found
-            .as_ref()
-            .is_some_and(|found| found.0.origin_record().is_none())
-        {
-            return Ok(found);
-        }
-        let found = found.filter(|found| fill::is_usable(self, found));
+        let record = match found.as_ref().map(|found| found.0.origin_record()) {
+            // An ordinary value.
+            Some(None) => return Ok(found),
+            record => record
+                .flatten()
+                .filter(|record| fill::is_usable(self, record)),
+        };
         let Some((source, _)) = self.shared.sources.of(key) else {
-            return Ok(found);
+            return Ok(record.is_some().then_some(found).flatten());
         };
         let freshness = Freshness::of(&source);
-        if found
-            .as_ref()
-            .is_some_and(|found| revalidation::is_recent(found, freshness))
-        {
+        if record.is_some_and(|record| revalidation::is_recent(record, freshness)) {
             return Ok(found);
         }
+        let cached = record.cloned().zip(found);
         self.with(caller.clone())
-            .ask_origin(&source, key, found, offsets, freshness)
+            .ask_origin(&source, key, cached, offsets, freshness)
             .await
     }
 
@@ -62,12 +60,12 @@ impl ReadThrough {
         &self,
         source: &OriginSource,
         key: &[u8],
-        found: Option<ObjectRef>,
+        cached: Option<(Arc<OriginRecord>, ObjectRef)>,
         offsets: Offsets,
         freshness: Freshness,
     ) -> Result<Option<ObjectRef>, Error> {
-        if let Some(found) = found
-            && revalidation::confirm(self, source, &found, freshness).await
+        if let Some((record, found)) = cached
+            && revalidation::confirm(self, source, &record, freshness).await
         {
             return Ok(Some(found));
         }
@@ -273,9 +271,9 @@ impl ReadThrough {
     /// Returns the page or extent on the nodes that is all of an object of one page. Counts an access.
     pub fn only_page(&self, record: &OriginRecord) -> Option<ObjectRef> {
         let size = record.record.size;
-        let stored = (record.record.pages() == 1).then(|| self.find_at(record, 0))??;
+        let stored = (record.record.pages() == 1).then(|| self.find_on_nodes(record, 0))??;
         let is_whole = stored.range.end == size && stored.extent.size() == size;
-        (is_whole && !stored.extent.0.residence.is_parked()).then_some(stored.extent)
+        is_whole.then_some(stored.extent)
     }
 
     /// Returns whether `range` of an origin's object was cached before the lookup that found it.

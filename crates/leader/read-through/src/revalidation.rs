@@ -58,11 +58,9 @@ impl Freshness {
     }
 }
 
-/// Returns whether a read may use `found` without a check, and without starting one.
-pub(crate) fn is_recent(found: &ObjectRef, freshness: Freshness) -> bool {
-    let record = found.0.origin_record();
-    freshness.max_age == Duration::MAX
-        || record.is_none_or(|it| is_confirmed(it, freshness.early()))
+/// Returns whether a read may use `record` without a check, and without starting one.
+pub(crate) fn is_recent(record: &OriginRecord, freshness: Freshness) -> bool {
+    freshness.max_age == Duration::MAX || is_confirmed(record, freshness.early())
 }
 
 /// Returns how long after its time to live `record` is served while its origin is unavailable.
@@ -95,22 +93,19 @@ fn is_confirmed(record: &OriginRecord, freshness: Freshness) -> bool {
         .is_some_and(|it| freshness.accepts(it))
 }
 
-/// Returns whether a read may use `found`, after waiting for a check if it is too old. Otherwise
-/// the origin has another version, and `found` has been [expired](expire).
+/// Returns whether a read may use `record`, after waiting for a check if it is too old. Otherwise
+/// the origin has another version, and `record` has been [expired](expire).
 pub(crate) async fn confirm(
     cache: &ReadThrough,
     source: &OriginSource,
-    found: &ObjectRef,
+    record: &Arc<OriginRecord>,
     freshness: Freshness,
 ) -> bool {
-    let Some(record) = found.0.origin_record() else {
-        return true;
-    };
     let listable = Listable::new(cache, record);
     if let Some(listable) = &listable {
         listable.use_last_listing();
     }
-    if is_recent(found, freshness) {
+    if is_recent(record, freshness) {
         return true;
     }
     // An event loop polls this future once, and must not get the check's task.

@@ -6,7 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use infinicache_objects::{Database, Object, Retention, Worth};
+use infinicache_objects::{Database, Object, OriginRecord, Retention, Worth};
 
 use crate::{heads, read_through::ReadThrough};
 
@@ -64,8 +64,14 @@ impl<'a> UnreadSweep<'a> {
     }
 
     /// Drops an idle head that has no bytes, and takes one off the nodes if it `should_park`.
-    pub fn visit_head(&self, head: &Arc<Object>, idle: Duration, should_park: bool) {
-        heads::maintain(self.cache, head, idle, should_park);
+    pub fn visit_head(
+        &self,
+        head: &Arc<Object>,
+        record: &Arc<OriginRecord>,
+        idle: Duration,
+        should_park: bool,
+    ) {
+        heads::maintain(self.cache, head, record, idle, should_park);
     }
 
     fn drop_if_unread(&mut self, object: &Arc<Object>, key: &[u8], idle: Duration) -> bool {
@@ -81,11 +87,12 @@ impl<'a> UnreadSweep<'a> {
         } else if let Some(objects) = self.before_hibernation.as_mut().filter(|_| is_on_nodes) {
             objects.push(Arc::downgrade(object));
         }
-        self.has_mirrored_pages |= is_mirrored && object.is_page();
+        let is_page = object.is_page();
+        self.has_mirrored_pages |= is_mirrored && is_page;
         let keep_unread = || self.cache.shared.policies.of(key, |it| it.keep_unread);
         if !is_droppable || idle < keep_unread().unwrap_or(self.options.keep_unread) {
             return false;
-        } else if is_mirrored && !object.is_page() {
+        } else if is_mirrored && !is_page {
             self.mirror_metadata.push(Arc::downgrade(object));
         }
         let is_empty_head = object.origin_record().is_some() && object.size() == 0;

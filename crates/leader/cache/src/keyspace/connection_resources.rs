@@ -163,7 +163,7 @@ mod tests {
         assert_eq!(used(), both / 2);
         drop(others);
         assert_eq!(used(), 0);
-        assert!(one.cache.find_write(other_write).is_none());
+        assert_eq!(one.open_writes(), 0);
     }
 
     #[tokio::test]

@@ -69,8 +69,7 @@ impl Keyspace {
         let mut offset = range.start;
         while offset < range.end.min(record.size)
             && stored.len() < limit
-            && let Some(found) = self.features.read_through.find_at(origin, offset)
-            && !found.extent.0.residence.is_parked()
+            && let Some(found) = self.features.read_through.find_on_nodes(origin, offset)
         {
             // A page that has replaced an evicted extent can overlap its neighbours.
             let start = if stored.is_empty() {

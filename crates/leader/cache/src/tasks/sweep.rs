@@ -71,7 +71,10 @@ fn park_due(cache: &Cache, options: &TierOptions) -> Vec<Weak<Object>> {
             return;
         }
         match object.origin_record() {
-            Some(_) => unread.visit_head(&object, idle, parking.overdue(&object, idle).is_some()),
+            Some(record) => {
+                let should_park = parking.overdue(&object, idle).is_some();
+                unread.visit_head(&object, record, idle, should_park);
+            }
             None => parking.visit(&object, idle),
         }
     });

@@ -139,12 +139,12 @@ impl Catalog {
 
     /// Returns whether `object` is neither internal nor flushed.
     pub(crate) fn is_visible(&self, object: &Object) -> bool {
-        !object.is_internal() && !self.is_flushed(object)
+        self.flushes.show(object)
     }
 
     /// Returns whether `object` has bytes that the backing store can keep: it is a value or a page.
     pub(crate) fn may_back_up(&self, object: &Object) -> bool {
-        object.is_page() || self.is_visible(object) && object.origin_record().is_none()
+        object.is_page() || object.is_from_client() && !self.is_flushed(object)
     }
 
     /// Returns whether `object` was flushed and is waiting to be deleted.
@@ -190,6 +190,12 @@ impl Catalog {
     /// Returns the object of a key, even if it expired or was flushed. Does not mark it as used.
     pub(crate) fn peek(&self, key: &[u8]) -> Option<Arc<Object>> {
         Some(self.objects.get(key)?.key().0.clone())
+    }
+
+    /// Like [`Self::peek`], but ignores a parked object.
+    pub(crate) fn peek_on_nodes(&self, key: &[u8]) -> Option<Arc<Object>> {
+        self.peek(key)
+            .filter(|object| !object.residence.is_parked())
     }
 
     /// Reserves capacity for `objects` more entries, because growing the map rehashes every key.

@@ -171,6 +171,11 @@ impl Object {
         }
     }
 
+    /// Returns whether a client has written this value, as opposed to the cache itself or an origin.
+    pub(crate) fn is_from_client(&self) -> bool {
+        !self.is_internal() && self.origin_record().is_none()
+    }
+
     /// Returns whether the bytes can be fetched again, from a source or from the backing store.
     pub(crate) fn has_other_copy(&self) -> bool {
         self.has_origin_bytes() && !self.is_listed()

@@ -19,7 +19,7 @@ impl Writes {
     ) -> Result<(), Error> {
         let write = self.open.get(id).ok_or(Error::NoWrite)?;
         write.set_content(&mut write.state(), content);
-        Box::pin(self.ensure_capacity(id, 0)).await.map(drop)
+        self.ensure_capacity(id, 0).await.map(drop)
     }
 
     /// Makes the commit of a write of `size` bytes store `attributes`, and reserves space for them.
@@ -49,6 +49,6 @@ impl Writes {
             }
             write.set_attributes(&mut state, attributes.cloned());
         }
-        Box::pin(self.ensure_capacity(id, size)).await.map(drop)
+        self.ensure_capacity(id, size).await.map(drop)
     }
 }

@@ -1,6 +1,6 @@
 //! Says which bytes of an origin's object are cached, whether in pages or in written extents.
 
-use std::ops::Range;
+use std::{ops::Range, sync::Arc};
 
 use super::Objects;
 use crate::object::{Object, OriginRecord, Slice};
@@ -18,30 +18,31 @@ impl Objects {
 
     /// Returns the parts of the object that are not on the nodes.
     pub fn missing_on_nodes(&self, origin: &OriginRecord) -> Vec<Range<u64>> {
-        self.gaps(origin, &(0..origin.record.size), |page| {
-            !page.residence.is_parked()
-        })
+        self.gaps(origin, &(0..origin.record.size), Self::on_nodes)
+    }
+
+    /// Returns the total length of those parts.
+    pub fn bytes_missing_on_nodes(&self, origin: &OriginRecord) -> u64 {
+        let gaps = self.missing_on_nodes(origin);
+        gaps.iter().map(|gap| gap.end - gap.start).sum()
     }
 
     /// Returns how many bytes of `range` are neither on the nodes nor in the backing store.
     pub fn missing_bytes(&self, origin: &OriginRecord, range: &Range<u64>) -> u64 {
-        let gaps = self.gaps(origin, range, |_| true);
+        let gaps = self.gaps(origin, range, Self::stored);
         gaps.iter().map(|gap| gap.end - gap.start).sum()
     }
 
-    /// Returns the parts of `range` that are neither in an extent nor in a page that `counts`.
+    /// Returns the parts of `range` that are neither in an extent nor in a page that `find_page` returns.
     fn gaps(
         &self,
         origin: &OriginRecord,
         range: &Range<u64>,
-        counts: fn(&Object) -> bool,
+        find_page: fn(&Self, &[u8]) -> Option<Arc<Object>>,
     ) -> Vec<Range<u64>> {
         let record = &origin.record;
         let known = origin.known_pages(record.pages_of(range));
-        let has_page = |index: &u64| {
-            self.stored(&origin.page_key(*index))
-                .is_some_and(|page| counts(&page))
-        };
+        let has_page = |index: &u64| find_page(self, &origin.page_key(*index)).is_some();
         let pages = known
             .into_iter()
             .filter(has_page)
@@ -68,7 +69,7 @@ impl Objects {
 
     /// Returns whether all of `range` is on the nodes or in the backing store.
     pub fn has_range(&self, origin: &OriginRecord, range: &Range<u64>) -> bool {
-        self.gaps(origin, range, |_| true).is_empty()
+        self.gaps(origin, range, Self::stored).is_empty()
     }
 
     /// Returns the extents that another value can list to get `range` of `object`, or `None` unless
@@ -78,7 +79,7 @@ impl Objects {
             let list = object.extents().filter(|list| list.is_composed())?;
             return Some(list.slices(range, usize::MAX));
         };
-        if !self.gaps(origin, &range, |_| false).is_empty() {
+        if !self.gaps(origin, &range, |_, _| None).is_empty() {
             return None;
         }
         let slices = origin.slices_from(range.start).iter();

@@ -357,10 +357,7 @@ impl Commits {
             Some(_) => return Err(Error::NoWrite),
         };
         object.claim_extents();
-        if commit_record.rewrites.is_none()
-            && !object.is_internal()
-            && object.origin_record().is_none()
-        {
+        if commit_record.rewrites.is_none() && object.is_from_client() {
             self.writes.metrics.traffic.record_write();
         }
         let (key, code) = (object.key().escape_ascii(), object.code());

@@ -185,8 +185,8 @@ impl Eviction<'_> {
     }
 
     fn is_recent_only_copy(&self, object: &Object) -> bool {
-        !object.is_internal()
-            && !object.has_other_copy()
+        object.is_from_client()
+            && !object.residence.is_backed_up()
             && Database::of(object.key()) != Database::MIRRORS
             && self.retention.worth(object) != Worth::Refetchable
             && self.is_recent(object)

@@ -65,6 +65,11 @@ impl OneNode {
         }
     }
 
+    /// Returns the number of open writes.
+    pub fn open_writes(&self) -> usize {
+        self.cache.shared.writes.open().len()
+    }
+
     /// Returns an object for the key `key` with two chunks, both on the node.
     pub fn object(&self, size: u64) -> Arc<Object> {
         self.object_of(b"key", 1, size)

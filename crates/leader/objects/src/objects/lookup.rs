@@ -61,6 +61,11 @@ impl Objects {
         self.shared.metadata.catalog.peek(key)
     }
 
+    /// Like [`Self::stored`], but ignores a parked object.
+    pub fn on_nodes(&self, key: &[u8]) -> Option<Arc<Object>> {
+        self.shared.metadata.catalog.peek_on_nodes(key)
+    }
+
     /// Waits until a multi-key change that includes `key` has finished, so that it appears atomic.
     /// Does not wait if `key` is among this handle's locks.
     pub async fn wait_for_atomic_change(&self, key: &[u8]) {

@@ -250,7 +250,7 @@ impl Reservations {
     fn keep_within(&self, quota: &Quota, key: &[u8], by: Evictor<'_>) -> Result<(), Outlook> {
         let catalog = &self.metadata.catalog;
         loop {
-            let replaced = catalog.peek(key).filter(|it| !it.residence.is_parked());
+            let replaced = catalog.peek_on_nodes(key);
             let replaced = replaced.map_or(0, |object| object.quota_bytes());
             let stored = catalog.tally(&quota.prefix).bytes;
             let stored = stored.saturating_sub(replaced);

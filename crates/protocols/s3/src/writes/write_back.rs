@@ -145,7 +145,7 @@ impl Waiter {
         let leader = self.store.connect().await?;
         let mut wait = self.begin();
         loop {
-            let pending = match Box::pin(leader.backlog(key, request.clone())).await? {
+            let pending = match leader.backlog(key, request.clone()).await? {
                 BacklogReply::Pending(pending) => pending,
                 reply => return Ok(reply == BacklogReply::Ready),
             };
@@ -214,7 +214,7 @@ pub(crate) async fn has_backlog(call: &Call) -> Result<bool> {
     }
     let leader = call.services.objects.connect().await?;
     let bucket = call.bucket.stored_key("");
-    let reply = Box::pin(leader.backlog(&bucket, BacklogRequest::Flush(None))).await?;
+    let reply = leader.backlog(&bucket, BacklogRequest::Flush(None)).await?;
     Ok(matches!(reply, BacklogReply::Pending(_)))
 }
 
@@ -261,7 +261,7 @@ pub(crate) async fn delete(call: &Call, key: &Bytes, version: Option<Version>) -
     let leader = call.services.objects.leader();
     let reply = match order(call) {
         UNORDERED => Box::pin(leader.delete_unordered(key, version)).await?,
-        _ => Box::pin(leader.backlog(key, BacklogRequest::Delete(version))).await?,
+        _ => leader.backlog(key, BacklogRequest::Delete(version)).await?,
     };
     match reply {
         BacklogReply::Deleted(Some(version)) => until_safe(call, key, version).await.map(|()| true),

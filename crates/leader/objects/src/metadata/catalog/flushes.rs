@@ -46,6 +46,11 @@ impl Flushes {
         self.has_any.load(SeqCst) && self.all().iter().any(|flush| flush.covers(object))
     }
 
+    /// Returns whether clients see `object`: it is neither internal nor flushed.
+    pub(super) fn show(&self, object: &Object) -> bool {
+        !object.is_internal() && !self.cover(object)
+    }
+
     pub(super) fn all(&self) -> RwLockReadGuard<'_, Vec<Arc<Flush>>> {
         self.all.read()
     }

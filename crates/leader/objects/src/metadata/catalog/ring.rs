@@ -159,9 +159,8 @@ impl Ring {
             self.expiring.insert((at, slot));
         }
         self.enqueue(object, slot);
-        let is_flushed = self.flushes.cover(object);
-        let is_visible = !is_flushed && !object.is_internal();
-        self.flushed += u64::from(is_flushed);
+        let is_visible = self.flushes.show(object);
+        self.flushed += u64::from(self.flushes.cover(object));
         self.tally.add(object, is_visible);
         self.change_tenants(object, |tenant| {
             tenant.slots.insert(slot);
@@ -175,9 +174,8 @@ impl Ring {
             self.expiring.remove(&(at, slot));
         }
         self.dequeue(object, slot);
-        let is_flushed = self.flushes.cover(object);
-        let is_visible = !is_flushed && !object.is_internal();
-        self.flushed -= u64::from(is_flushed);
+        let is_visible = self.flushes.show(object);
+        self.flushed -= u64::from(self.flushes.cover(object));
         self.tally.subtract(object, is_visible);
         self.change_tenants(object, |tenant| {
             tenant.slots.remove(&slot);
@@ -343,7 +341,7 @@ impl Ring {
         }
         for (slot, object) in (0..).zip(&self.slots) {
             let Some(object) = object else { continue };
-            let is_visible = !object.is_internal() && !self.flushes.cover(object);
+            let is_visible = self.flushes.show(object);
             self.tenants
                 .update_matching(Database::key(object.key()), |tenant| {
                     if tenant.slots.insert(slot) {
