@@ -11,11 +11,18 @@ use std::{fmt, iter, sync::Arc};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
+use crate::Version;
+
 /// The name of the entity tag, whose value includes its quotes.
 pub const ETAG: &str = "etag";
 
 /// The name of the modification time in Unix seconds. Without it, the version's time applies.
 pub const LAST_MODIFIED: &str = "last-modified";
+
+/// Returns the ETag of one download of an object for which its origin gives neither an ETag nor a time.
+pub fn download_etag(version: Version) -> String {
+    format!("\"v{:x}.{:x}\"", version.epoch, version.counter)
+}
 
 /// An immutable list of names and values. Clones share their memory.
 ///

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use infinicache_origin::{ListedObject, ObjectInfo, dated_etag, is_placeholder_etag};
 use infinicache_wire::{
     Attributes,
-    attributes::{ETAG, LAST_MODIFIED},
+    attributes::{ETAG, LAST_MODIFIED, download_etag},
     pages::Record,
     write_back::ORIGIN_ETAG,
 };
@@ -21,7 +21,7 @@ pub(crate) fn of_object(info: &ObjectInfo, record: &Record) -> Attributes {
     let etag = match (&info.etag, info.last_modified) {
         (Some(etag), _) => quoted(etag),
         (None, Some(seconds)) => dated_etag(seconds, *size).into(),
-        (None, None) => format!("\"v{:x}.{:x}\"", id.epoch, id.counter).into(),
+        (None, None) => download_etag(*id).into(),
     };
     // The gateway dates a placeholder. If the time is only the origin's clock, no download could keep its ETag.
     let is_unreliable = info.revision.is_recent && is_placeholder_etag(&etag);

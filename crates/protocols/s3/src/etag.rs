@@ -6,7 +6,10 @@
 
 use infinicache_http::etag_matches;
 use infinicache_origin::{ObjectInfo, dated_etag, is_placeholder_etag};
-use infinicache_wire::{Attributes, Version, attributes::ETAG};
+use infinicache_wire::{
+    Attributes, Version,
+    attributes::{ETAG, download_etag},
+};
 use md5::{Digest, Md5};
 
 /// The start of an opaque ETag, by which it is told from that of a multipart upload.
@@ -90,7 +93,7 @@ pub(crate) fn stored(attributes: Option<&Attributes>, version: Version) -> Strin
 /// Returns whether the leader has named an origin's object after its `version`, because the origin gives neither an
 /// ETag nor a time. Each download then has an ETag of its own.
 pub(crate) fn is_of_one_download(attributes: Option<&Attributes>, version: Version) -> bool {
-    stored(attributes, version) == format!("\"v{:x}.{:x}\"", version.epoch, version.counter)
+    stored(attributes, version) == download_etag(version)
 }
 
 #[cfg(test)]
