@@ -54,7 +54,7 @@ pub use crate::{
     config::{
         OriginConfig, OriginSettings,
         hosts::HostPattern,
-        options::OriginOptions,
+        options::{CONCURRENCY, OriginOptions},
         template::{check_template, escape_setting, redact_url, unescape_path},
     },
     directory::{attributes::FileVersion, parts::PartFile, write::WriteCondition},

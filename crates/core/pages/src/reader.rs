@@ -62,6 +62,7 @@ impl Pages {
             ahead: BTreeMap::new(),
             early: None,
             probed: 0,
+            peeked: 0,
             window: WINDOW,
             failures: 0,
             failing_since: None,
@@ -107,6 +108,8 @@ struct Reader {
     early: Option<(u64, JoinHandle<Option<Segment>>)>,
     /// The first page that has not been considered for fetching ahead.
     probed: u64,
+    /// The first page that [`Self::ask_for_help`] has not named.
+    peeked: u64,
     window: u64,
     /// The number of failures since the last progress, and the time of the first.
     failures: u32,
@@ -243,6 +246,9 @@ impl Reader {
                 let memory = finder.pages.memory();
                 let Some(share) = memory.take_spare(origin.unwrap_or(0), page.end - page.start)
                 else {
+                    if self.ahead.is_empty() && (self.peeked..in_range).contains(&index) {
+                        self.ask_for_help(index);
+                    }
                     return;
                 };
                 let task = task::spawn(async move {
@@ -256,6 +262,15 @@ impl Reader {
             }
             self.probed = index + 1;
         }
+    }
+
+    /// Peeks at a page that there is no memory to fetch ahead. If it is missing, the leader has the rest of a long
+    /// read streamed to the nodes, a round trip before this reader would ask for it.
+    fn ask_for_help(&mut self, index: u64) {
+        self.peeked = index + 1;
+        let query = self.query(index, Intent::Peek);
+        let directory = self.finder.directory.clone();
+        task::spawn(async move { drop(directory.find(query).await) });
     }
 
     /// Returns the number of pages to fetch ahead.

@@ -27,8 +27,9 @@ use crate::{
 const CREATED: &str = ".buckets/";
 
 /// The maximum number of one bucket's lookups at the leader. One that waits for a slow origin
-/// occupies a connection, and must leave enough for the other buckets.
-pub const MAX_LOOKUPS: usize = 48;
+/// occupies a connection, and must leave enough for the other buckets. A lookup also fetches the
+/// first page, so with fewer, one gateway's reads of small files could not keep an origin busy.
+pub const MAX_LOOKUPS: usize = infinicache_origin::CONCURRENCY.get() as usize;
 
 /// How long a request waits for a permit.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(30);

@@ -11,7 +11,8 @@ use crate::{
     source::Source,
 };
 
-pub(crate) const CONCURRENCY: NonZero<u16> = NonZero::new(64).unwrap();
+/// The default limit on the concurrent requests of one process to one origin.
+pub const CONCURRENCY: NonZero<u16> = NonZero::new(64).unwrap();
 
 /// Options for all origins.
 #[derive(Args, Clone, Debug)]

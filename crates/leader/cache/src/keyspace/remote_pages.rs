@@ -20,8 +20,8 @@ use super::{
     locate::Readable, smart_client::RESERVE_MODE,
 };
 
-/// The rest of a lone read from which workers help with it: more than its own read-ahead covers.
-const MIN_REST_BYTES: u64 = 128 << 20;
+/// The rest of a lone read from which workers help with it: four pages. Their help costs a read from the nodes.
+const MIN_REST_BYTES: u64 = 32 << 20;
 
 impl Keyspace {
     /// Returns the pages that the leader fetches itself.
@@ -64,7 +64,7 @@ impl Keyspace {
             .features
             .read_through
             .find_remote(&record, index, intent, can_fetch);
-        if let Some(rest) = rest_to_fetch(request, &page) {
+        if let Some(rest) = rest_to_fetch(request, &page, can_fetch) {
             self.features.read_through.contend(&record, &rest);
         }
         Ok(match page {
@@ -255,7 +255,7 @@ impl Keyspace {
 }
 
 /// Returns what is left of a read, if `page` shows that its reader cannot fetch far enough ahead by itself.
-fn rest_to_fetch(request: &FindPage, page: &RemotePage) -> Option<Range<u64>> {
+fn rest_to_fetch(request: &FindPage, page: &RemotePage, can_fetch: bool) -> Option<Range<u64>> {
     let range = request.batch.as_ref()?.range.clone();
     let left = range.end.saturating_sub(range.start);
     match (page, request.intent) {
@@ -265,8 +265,8 @@ fn rest_to_fetch(request: &FindPage, page: &RemotePage) -> Option<Range<u64>> {
             Some(range.start..request.length)
         }
         // Other reads have taken its process's memory for reading ahead.
-        (RemotePage::Missing(Some(_)), Intent::Read)
-            if (MIN_REST_BYTES..request.length).contains(&left) =>
+        (RemotePage::Missing(Some(_)), Intent::Read) | (RemotePage::Busy, Intent::Peek)
+            if can_fetch && (MIN_REST_BYTES..request.length).contains(&left) =>
         {
             Some(range)
         }

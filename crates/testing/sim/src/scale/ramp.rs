@@ -11,22 +11,27 @@ const PAGE_BYTES: u64 = 8 << 20;
 /// The time in which one connection fetches a page from the simulated S3, and stores it.
 const ROUND_TRIP: Duration = Duration::from_millis(140);
 
-/// Returns the requests at the origin in each of the first six round trips, while one client sends a plain `GET`
-/// for each file.
-fn requests_by_round_trip(model: Model) -> Vec<u64> {
+/// A time at which the simulated S3 has answered the first requests, but none that waited for an answer.
+const FIRST_RESPONSES: Duration = Duration::from_millis(55);
+
+/// Returns the requests at the origin in each of the `periods`, while one client sends a plain `GET` for each
+/// file to its front, or else to a proxy.
+fn requests_in(periods: &[Duration], model: Model, has_fronts: bool) -> Vec<u64> {
+    let request_bytes = PAGE_BYTES.min(model.file_bytes as u64);
     let shape = Shape {
         nodes: 16,
         hosts: 8,
+        has_fronts,
         model,
         ..Shape::REFERENCE
     };
     shape.run(async |cluster| {
         let count = async {
-            let requests = || cluster.requested.bytes_of(0..model.files) / PAGE_BYTES;
+            let requests = || cluster.requested.bytes_of(0..model.files) / request_bytes;
             let mut counts = Vec::new();
-            for _ in 0..6 {
+            for period in periods {
                 let before = requests();
-                sleep(ROUND_TRIP).await;
+                sleep(*period).await;
                 counts.push(requests() - before);
             }
             counts
@@ -42,10 +47,36 @@ fn requests_by_round_trip(model: Model) -> Vec<u64> {
 #[test]
 fn plain_gets_have_100_requests_under_way_within_six_round_trips() {
     for (files, file_bytes) in [(16, 512 << 20), (4, 2 << 30)] {
-        let counts = requests_by_round_trip(Model { files, file_bytes });
+        let counts = requests_in(&[ROUND_TRIP; 6], Model { files, file_bytes }, true);
         assert!(
             counts.iter().any(|count| *count >= 100),
             "{files} files: {counts:?}"
+        );
+    }
+}
+
+#[test]
+fn plain_gets_of_many_files_start_at_the_concurrency_of_the_origin() {
+    for has_fronts in [true, false] {
+        for (files, file_bytes) in [(200, 1 << 20), (64, 16 << 20)] {
+            let counts = requests_in(&[FIRST_RESPONSES], Model { files, file_bytes }, has_fronts);
+            assert_eq!(counts, [64], "{files} files, fronts: {has_fronts}");
+        }
+    }
+}
+
+#[test]
+fn plain_gets_exceed_the_memory_for_reading_ahead_within_three_round_trips() {
+    let model = Model {
+        files: 8,
+        file_bytes: 100 << 20,
+    };
+    for has_fronts in [true, false] {
+        // A gateway has memory for 15 pages, and each lookup brings another.
+        let counts = requests_in(&[ROUND_TRIP; 3], model, has_fronts);
+        assert!(
+            counts.iter().any(|count| *count >= 32),
+            "fronts: {has_fronts}, {counts:?}"
         );
     }
 }
