@@ -262,6 +262,7 @@ mod tests {
             epoch,
             run: RunId(1),
             removed: None,
+            batches: false,
             later: UnknownFields::new(),
             proof: String::new(),
             fingerprint: None,

@@ -23,7 +23,7 @@ use infinicache_host::{clock, task};
 use infinicache_socket::link::LinkStream;
 use infinicache_wire::{
     ByeReason, Decoder, Frame, FrameError, Kind, LinkEncryption, MAX_PAYLOAD, Outbox, Reply,
-    Request, frame::NO_REPLY_ID,
+    Request, batch, frame::NO_REPLY_ID,
 };
 use infinicache_zero_copy::spare;
 use tokio::{
@@ -292,6 +292,15 @@ impl Link {
                 && frame.header.kind == Kind::Token
             {
                 tokens.add(&frame, &instance.identity)?;
+                continue;
+            }
+            if frame.header.kind == Kind::Batch
+                && matches!(self.rights, Rights::Proxy)
+                && instance.disk.is_none()
+            {
+                activity.serving(true);
+                let execute = |request| instance.service.handle(now, request);
+                self.outbox.push(batch::answer(frame, execute)?);
                 continue;
             }
             let id = frame.header.id;

@@ -199,6 +199,8 @@ impl Supervisor {
             epoch: leader.epoch,
             run: leader.run,
             removed: Some(self.instance.service.removed.load(Relaxed)),
+            // The replies of a disk node come one by one, as its writes finish.
+            batches: self.instance.disk.is_none(),
             later: UnknownFields::new(),
             proof: String::new(),
             fingerprint: None,

@@ -91,6 +91,8 @@ bytes! {
         Store = 18,
         /// Reuses units of another write in a pending chunk.
         Duplicate = 19,
+        /// Leader to node: [several small requests](crate::batch).
+        Batch = 20,
     }
 }
 

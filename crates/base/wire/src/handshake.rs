@@ -55,6 +55,9 @@ pub struct Hello {
     /// That leader's latest commit that the node knows to be removed without a replacement.
     #[serde(default)]
     pub removed: Option<u64>,
+    /// True if the node accepts [batches](crate::batch).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub batches: bool,
     /// Fields added by newer versions.
     #[serde(flatten)]
     pub later: UnknownFields,
@@ -197,6 +200,7 @@ mod tests {
             epoch: 4,
             run: RunId(2),
             removed: Some(7),
+            batches: false,
             later: UnknownFields::new(),
             proof: String::new(),
             fingerprint: None,

@@ -17,6 +17,7 @@
 //! - [`mod@copy`]: chunk copies between nodes;
 //! - [`view`]: the membership view; [`inventory`]: a node's list of chunks;
 //! - [`wake`] and [`wake_answer`]: the request that wakes a node, and the response;
+//! - [`batch`]: many small requests in one frame;
 //! - [`bye`]: the reasons that a node ends its session;
 //! - [`WriteOptions`]: the options of `SET`;
 //! - [`attributes`]: the texts that are stored with a value;
@@ -39,6 +40,7 @@
 #![forbid(unsafe_code)]
 
 pub mod attributes;
+pub mod batch;
 pub mod bye;
 pub mod cache_report;
 pub mod checksum;

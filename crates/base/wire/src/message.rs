@@ -266,14 +266,14 @@ impl Reply {
 macro_rules! statuses {
     ($($reply:ident = $status:literal),*) => {
         impl Reply {
-            fn status(&self) -> u16 {
+            pub(crate) fn status(&self) -> u16 {
                 match self {
                     Self::Done { .. } => 0,
                     $(Self::$reply => $status,)*
                 }
             }
 
-            fn of_status(status: u16) -> Option<Self> {
+            pub(crate) fn of_status(status: u16) -> Option<Self> {
                 match status {
                     $($status => Some(Self::$reply),)*
                     _ => None,

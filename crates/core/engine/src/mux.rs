@@ -8,7 +8,9 @@
 //! delays only its own callers.
 
 mod driver;
+mod open_batch;
 mod overlap;
+mod round;
 mod slots;
 
 use std::{
@@ -28,7 +30,10 @@ use tokio::{
     time,
 };
 
-use self::driver::{Driver, Shared};
+use self::{
+    driver::{Driver, Shared},
+    round::Round,
+};
 use crate::link::NodeLink;
 
 /// The maximum payload in flight to one member, in bytes: 8 units.
@@ -92,6 +97,12 @@ impl Mux {
             member,
             credit: Arc::new(Semaphore::new(MEMBER_CREDIT)),
         }
+    }
+
+    /// Lets the small requests of [`ask_at_once`] and [`Self::piggyback`] share frames. The peer must be one node that
+    /// accepts [batches](infinicache_wire::batch). A unit may then overtake a request of [`ask_at_once`].
+    pub fn enable_batches(&self) {
+        self.shared().slots().has_batches = true;
     }
 
     /// Waits until the connection is closed.
@@ -299,17 +310,16 @@ impl NodeLink for MuxLink {
 ///
 /// # Cancellation
 ///
-/// Cancel safe: the replies are discarded.
+/// Cancel safe: the replies are discarded, and the requests may still be sent.
 pub async fn ask_at_once(asked: Vec<(MuxLink, Request)>, deadline: Instant) -> Vec<Reply> {
-    let (mut calls, made) = (Vec::with_capacity(asked.len()), clock::boottime());
-    for (link, request) in asked {
-        calls.push(link.mux.queue(link.member, request, None, made, deadline));
-    }
-    let mut replies = Vec::with_capacity(calls.len());
-    // Await in reverse: the last reply probably arrives last, so the task is woken only once.
-    while let Some(call) = calls.pop() {
-        replies.push(call.await);
-    }
-    replies.reverse();
-    replies
+    let made = clock::boottime();
+    let (round, places) = Round::new(asked.len());
+    let ask = |((link, request), place): ((MuxLink, Request), _)| {
+        let frame = request.into_frame(NO_REPLY_ID, link.member);
+        link.mux.shared().slots().ask(frame, place, made, deadline);
+        link
+    };
+    // A connection closes with its last link.
+    let _links = Vec::from_iter(asked.into_iter().zip(places).map(ask));
+    round.replies().await
 }

@@ -309,6 +309,7 @@ pub(crate) async fn dial(wake: Wake, script: Arc<NodeScript>) {
         epoch: 0,
         run: RunId::default(),
         removed: None,
+        batches: false,
         later: UnknownFields::new(),
         proof: String::new(),
         fingerprint: None,

@@ -1,7 +1,7 @@
 //! Tests direct transfers between nodes, and between clients and nodes.
 
 use infinicache_wire::{
-    Decoder, Frame, InstanceId, Outbox, Reply, Request, Secret,
+    Decoder, Frame, InstanceId, MemberId, Outbox, Reply, Request, Secret,
     copy::Target,
     direct::{DirectAnswer, DirectCall},
     token::{Permission, Token},
@@ -302,6 +302,25 @@ async fn client_write_for_previous_leader_counts_as_dead() {
     let report = link.report().await;
     assert!(report.used_bytes > 2000 && report.dead_bytes == report.used_bytes);
     assert_eq!(link.ask(finish(1, 2)).await, Reply::Incomplete);
+}
+
+#[tokio::test]
+async fn client_that_sends_a_batch_is_disconnected() {
+    let node = TestNode::start(&[]).await;
+    let (_proxy, mut link) = node.linked().await;
+    store(&mut link, 1, 1).await;
+    let (mut stream, mut decoder) = client(&link, 1, Permission::Put, &secret()).await;
+    let free = Request::Free {
+        chunk: chunk(1),
+        removed: 0,
+    };
+    send(
+        &mut stream,
+        infinicache_wire::batch::pack(&[free.into_frame(1, MemberId(1))]),
+    )
+    .await;
+    assert_eq!(next(&mut stream, &mut decoder).await, None);
+    assert_eq!(link.report().await.chunks, 1);
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use infinicache_wire::{
-    Frame, Header, Kind, MAX_PAYLOAD, MemberId, Reply, Request, Secret, frame::NO_REPLY_ID,
+    Frame, Header, Kind, MAX_PAYLOAD, MemberId, Reply, Request, Secret, batch, frame::NO_REPLY_ID,
     handshake::Welcome,
 };
 use tokio::io::AsyncWriteExt;
@@ -20,6 +20,36 @@ async fn store(link: &mut Link, sequence: u64) {
 /// Returns whether the node has the chunk written by `store`.
 async fn has_chunk(link: &mut Link, sequence: u64) -> bool {
     link.ask(get(sequence, 0, 1000)).await == unit_reply(sequence, 0, 1000)
+}
+
+#[tokio::test]
+async fn batch_runs_in_order_and_has_one_reply() {
+    let node = TestNode::start(&[]).await;
+    let (_proxy, mut link) = node.linked().await;
+    assert!(link.hello.batches);
+    store(&mut link, 1).await;
+    assert_eq!(link.ask(put(2, 0, 1000)).await, Reply::DONE);
+    let free = Request::Free {
+        chunk: chunk(1),
+        removed: 0,
+    };
+    let requests = [
+        (1, finish(1, 1)),
+        (NO_REPLY_ID, free),
+        (1, finish(1, 1)),
+        (1, finish(2, 1)),
+    ];
+    let mut frame = batch::pack(&requests.map(|(id, request)| request.into_frame(id, MemberId(1))));
+    frame.header.id = 77;
+    link.send_frame(frame).await;
+    let (id, reply) = link.reply().await;
+    assert_eq!(id, 77);
+    assert!(
+        batch::replies(reply)
+            .take(3)
+            .eq([Reply::DONE, Reply::Incomplete, Reply::DONE])
+    );
+    assert_eq!(link.report().await.chunks, 1);
 }
 
 #[tokio::test]

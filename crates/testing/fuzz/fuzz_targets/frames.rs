@@ -9,9 +9,9 @@
 //! so that small inputs reach the code for large payloads.
 #![no_main]
 
-use bytes::{BufMut, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 use infinicache_wire::{
-    Decoder, Frame, Header, MAX_PAYLOAD, Reply, Request,
+    Decoder, Frame, Header, Kind, MAX_PAYLOAD, Reply, Request, batch,
     decode::READ_AHEAD,
     direct::{DirectAnswer, DirectCall, DirectProof},
     frame::{FrameError, HEADER_LEN},
@@ -28,6 +28,7 @@ const GLANCE: usize = 512;
 const MOST: usize = 12 * MAX_PAYLOAD;
 
 fuzz_target!(|data: &[u8]| {
+    read_batch(data);
     let [step, start, script @ ..] = data else {
         return;
     };
@@ -97,6 +98,17 @@ fn decode(start: &[u8], mut later: &[u8], step: usize) -> (Vec<Frame>, Result<()
             Err(error) => return (frames, Err(error)),
         }
     }
+}
+
+/// Checks that a batch with this payload executes only what a batch may hold.
+fn read_batch(payload: &[u8]) {
+    let payload = Bytes::copy_from_slice(&payload[..payload.len().min(MAX_PAYLOAD)]);
+    let frame = Frame::new(Header::of(Kind::Batch), payload);
+    let member = frame.header.member;
+    let _ = batch::answer(frame, |request| {
+        assert!(batch::can_hold(&request.into_frame(1, member).header));
+        Reply::DONE
+    });
 }
 
 /// Checks that the message in a frame round-trips.

@@ -4,15 +4,20 @@
 
 use std::{
     collections::VecDeque,
+    mem,
     task::{Poll, Waker},
     time::Instant,
 };
 
 use infinicache_host::hash::IdMap;
-use infinicache_wire::{Frame, Kind, Outbox, Reply, frame::NO_REPLY_ID};
+use infinicache_wire::{Frame, Kind, Outbox, Reply, batch, frame::NO_REPLY_ID};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::overlap::Overlap;
+use super::{
+    open_batch::{Callers, OpenBatch},
+    overlap::Overlap,
+    round::Place,
+};
 
 /// The maximum frames per write. Also the number of queued frames kept after cancellation.
 pub(super) const BATCH: usize = 64;
@@ -23,6 +28,8 @@ const MAX_POSTED: usize = 1024;
 #[derive(Debug, Default)]
 pub(super) struct Slots {
     slots: IdMap<u32, Slot>,
+    /// The requests whose replies go to rounds, by ID.
+    rounds: IdMap<u32, Callers>,
     last: u32,
     /// The ID of the last request that transfers a unit.
     last_unit: u32,
@@ -32,6 +39,10 @@ pub(super) struct Slots {
     /// The number of requests without a reply.
     waiting: usize,
     queue: VecDeque<Frame>,
+    /// It follows the queue.
+    batch: OpenBatch,
+    /// True if the peer accepts batches.
+    pub(super) has_batches: bool,
     /// The number of frames that have left the queue, and of those that the socket has taken.
     taken: u64,
     written: u64,
@@ -90,25 +101,18 @@ impl Slot {
 
 impl Slots {
     /// Queues a request and returns its ID. `made` is its start time on the lease clock.
-    pub(super) fn begin(&mut self, mut frame: Frame, made: Instant, deadline: Instant) -> u32 {
+    pub(super) fn begin(&mut self, frame: Frame, made: Instant, deadline: Instant) -> u32 {
         if self.is_closed {
             return NO_REPLY_ID;
         }
-        self.last = self.last.wrapping_add(1);
-        while self.last == NO_REPLY_ID || self.slots.contains_key(&self.last) {
-            self.last = self.last.wrapping_add(1);
+        if !self.batch.may_follow(frame.header.kind) {
+            self.close_batch();
         }
-        if matches!(frame.header.kind, Kind::Put | Kind::Get | Kind::Store) {
-            self.overlap
-                .record(self.slots.contains_key(&self.last_unit));
-            self.last_unit = self.last;
-        }
-        frame.header.id = self.last;
         let want = match frame.header.kind {
             Kind::Get => frame.header.want,
             _ => 0,
         };
-        self.queue.push_back(frame);
+        self.queue_request(frame);
         self.slots.insert(
             self.last,
             Slot::Waiting {
@@ -119,10 +123,76 @@ impl Slots {
                 credit: None,
             },
         );
-        self.waiting += 1;
         self.set_alarm_by(deadline);
         self.flush();
         self.last
+    }
+
+    /// Queues a request whose reply goes to `place`, in a batch if possible.
+    pub(super) fn ask(&mut self, frame: Frame, place: Place, made: Instant, deadline: Instant) {
+        if self.is_closed {
+            return;
+        }
+        if self.make_room_in_batch(&frame, Some(deadline)) {
+            self.batch.ask(frame, place, made, deadline);
+        } else {
+            self.queue_request(frame);
+            self.rounds
+                .insert(self.last, Callers::one(place, made, deadline));
+        }
+        self.set_alarm_by(deadline);
+        self.flush();
+    }
+
+    /// Returns whether `frame` can be in a batch. Closes the open one unless `frame` can join it.
+    fn make_room_in_batch(&mut self, frame: &Frame, deadline: Option<Instant>) -> bool {
+        let can_join = self.has_batches && batch::can_hold(&frame.header);
+        if !can_join || !self.batch.has_room(frame, deadline) {
+            self.close_batch();
+        }
+        can_join
+    }
+
+    /// Moves the open batch to the queue. It gets its ID only now, so that IDs are in the order of sending.
+    fn close_batch(&mut self) {
+        if self.batch.is_empty() {
+            return;
+        }
+        let mut batch = mem::take(&mut self.batch);
+        let (frames, callers) = batch.close();
+        for frame in frames {
+            if frame.header.id == NO_REPLY_ID && frame.header.kind != Kind::Batch {
+                self.queue_unanswered(frame);
+            } else {
+                self.queue_request(frame);
+            }
+        }
+        self.rounds
+            .extend(callers.map(|callers| (self.last, callers)));
+        // For its capacity.
+        self.batch = batch;
+    }
+
+    /// Queues `frame` with a new ID, which becomes `last`.
+    fn queue_request(&mut self, mut frame: Frame) {
+        self.last = self.last.wrapping_add(1);
+        while self.last == NO_REPLY_ID || self.is_pending(self.last) {
+            self.last = self.last.wrapping_add(1);
+        }
+        if matches!(
+            frame.header.kind,
+            Kind::Put | Kind::Get | Kind::Store | Kind::Batch
+        ) {
+            self.overlap.record(self.is_pending(self.last_unit));
+            self.last_unit = self.last;
+        }
+        frame.header.id = self.last;
+        self.queue.push_back(frame);
+        self.waiting += 1;
+    }
+
+    fn is_pending(&self, id: u32) -> bool {
+        self.slots.contains_key(&id) || self.rounds.contains_key(&id)
     }
 
     /// Holds `permit` until request `id` is answered or canceled. The caller must not hold it: an
@@ -137,6 +207,7 @@ impl Slots {
     pub(super) fn post(&mut self, frame: Frame) -> bool {
         let has_room = !self.is_closed && self.posted < MAX_POSTED;
         if has_room {
+            self.close_batch();
             self.queue_unanswered(frame);
             self.flush();
         }
@@ -146,9 +217,15 @@ impl Slots {
     /// Queues a frame to be sent with the next one, or on its own at `latest`. A reply to any later
     /// request confirms it.
     pub(super) fn piggyback(&mut self, frame: Frame, latest: Instant) {
+        // First, because a batch that is closed here must not confirm the frame.
+        let can_join = self.make_room_in_batch(&frame, None);
         self.unconfirmed.push_back((self.last, frame.clone()));
         if !self.is_closed {
-            self.queue_unanswered(frame);
+            if can_join {
+                self.batch.piggyback(frame);
+            } else {
+                self.queue_unanswered(frame);
+            }
             self.due_at = Some(self.due_at.map_or(latest, |before| before.min(latest)));
             self.set_alarm_by(latest);
         }
@@ -174,6 +251,7 @@ impl Slots {
 
     /// Moves the next batch of frames to `outbox`.
     pub(super) fn fill(&mut self, outbox: &mut Outbox) {
+        self.close_batch();
         let count = self.queue.len().min(BATCH);
         self.taken += count as u64;
         for frame in self.queue.drain(..count) {
@@ -213,9 +291,16 @@ impl Slots {
         if id != NO_REPLY_ID {
             self.last_answered = id;
         }
-        let Some(made) = self.slots.get_mut(&id).and_then(|slot| slot.answer(reply)) else {
-            return;
+        let made = if let Some(slot) = self.slots.get_mut(&id) {
+            slot.answer(reply)
+        } else {
+            self.rounds.remove(&id).map(|callers| {
+                let made = callers.made;
+                callers.answer(reply);
+                made
+            })
         };
+        let Some(made) = made else { return };
         self.waiting -= 1;
         self.vouched = self.vouched.max(Some(made));
         let is_before = |(last, _): &mut (u32, Frame)| id.wrapping_sub(*last).cast_signed() > 0;
@@ -241,20 +326,31 @@ impl Slots {
             Slot::Waiting { .. } => None,
         };
         self.waiting -= usize::from(reply.is_none());
-        if matches!(reply, None | Some(Reply::Late))
-            && let Some(at) = self
-                .queue
-                .iter()
-                .skip(BATCH)
-                .position(|it| it.header.id == id)
-        {
-            self.queue.remove(BATCH + at);
+        if matches!(reply, None | Some(Reply::Late)) {
+            self.dequeue(id);
         }
         reply
     }
 
+    fn dequeue(&mut self, id: u32) {
+        let mut unsent = self.queue.iter().skip(BATCH);
+        if let Some(at) = unsent.position(|frame| frame.header.id == id) {
+            self.queue.remove(BATCH + at);
+        }
+    }
+
     /// Handles the alarm: expires overdue requests and computes the next alarm.
     pub(super) fn tick(&mut self, now: Instant) {
+        self.close_batch();
+        for (id, callers) in
+            Vec::from_iter(self.rounds.extract_if(|_, callers| callers.deadline <= now))
+        {
+            if callers.may_be_dropped {
+                self.dequeue(id);
+            }
+            callers.answer(Reply::Late);
+            self.waiting -= 1;
+        }
         for slot in self.slots.values_mut() {
             if slot.deadline().is_some_and(|deadline| deadline <= now) {
                 slot.answer(Reply::Late);
@@ -266,6 +362,7 @@ impl Slots {
             .slots
             .values()
             .filter_map(Slot::deadline)
+            .chain(self.rounds.values().map(|callers| callers.deadline))
             .chain(self.due_at)
             .min();
     }
@@ -277,6 +374,9 @@ impl Slots {
         }
         (self.is_closed, self.waiting, self.posted) = (true, 0, 0);
         self.queue.clear();
+        // Their places become `Unreachable`.
+        self.rounds.clear();
+        self.batch = OpenBatch::default();
         self.wake_driver();
     }
 
@@ -305,109 +405,4 @@ impl Slots {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use infinicache_wire::{MemberId, Request};
-
-    use super::*;
-
-    fn begin(slots: &mut Slots, deadline: Instant) -> u32 {
-        slots.begin(frame(), deadline, deadline)
-    }
-
-    fn frame() -> Frame {
-        Request::ReadState.into_frame(NO_REPLY_ID, MemberId(1))
-    }
-
-    #[test]
-    fn only_later_reply_confirms_piggybacked_frame() {
-        for last in [7, u32::MAX - 1] {
-            let now = Instant::now();
-            let mut slots = Slots {
-                last,
-                ..Slots::default()
-            };
-            let earlier = begin(&mut slots, now);
-            slots.piggyback(frame(), now);
-            let later = begin(&mut slots, now);
-            slots.piggyback(frame(), now);
-            // Older node versions reply to every frame.
-            for id in [earlier, NO_REPLY_ID, later + 1] {
-                slots.on_reply(id, Reply::DONE);
-            }
-            assert_eq!(slots.unconfirmed.len(), 2);
-            slots.on_reply(later, Reply::DONE);
-            assert_eq!(slots.unconfirmed.len(), 1);
-        }
-    }
-
-    #[test]
-    fn piggybacked_frames_do_not_hide_in_flight_requests() {
-        let (mut slots, now) = (Slots::default(), Instant::now());
-        slots.piggyback(frame(), now);
-        begin(&mut slots, now);
-        assert!(!slots.has_in_flight());
-        slots.fill(&mut Outbox::new());
-        slots.piggyback(frame(), now);
-        assert!(slots.has_in_flight());
-    }
-
-    #[test]
-    fn expected_length_is_that_of_the_next_request() {
-        let (mut slots, now) = (Slots::default(), Instant::now());
-        let mut get = frame();
-        (get.header.kind, get.header.want) = (Kind::Get, 9_000);
-        let ids = [begin(&mut slots, now), slots.begin(get, now, now)];
-        let expected = ids.map(|id| {
-            let expected = slots.expected();
-            slots.on_reply(id, Reply::DONE);
-            expected
-        });
-        assert_eq!((expected, slots.expected()), ([0, 9_000], 0));
-    }
-
-    #[test]
-    fn abandoned_requests_leave_at_most_one_batch() {
-        let (mut slots, now) = (Slots::default(), Instant::now());
-        for _ in 0..10 * BATCH {
-            let (left, late) = (begin(&mut slots, now), begin(&mut slots, now));
-            slots.release(left);
-            slots.tick(now);
-            assert_eq!(slots.poll(late, Waker::noop()), Poll::Ready(Reply::Late));
-        }
-        assert_eq!(
-            (slots.queue.len(), slots.slots.len(), slots.waiting),
-            (BATCH, 0, 0)
-        );
-        assert_eq!(slots.vouched, None);
-    }
-
-    #[test]
-    fn alarm_fires_for_each_deadline_in_order() {
-        let (mut slots, now) = (Slots::default(), Instant::now());
-        let at = |seconds| now + Duration::from_secs(seconds);
-        let [last, first, answered] = [3, 1, 2].map(|it| begin(&mut slots, at(it)));
-        slots.on_reply(answered, Reply::DONE);
-        assert_eq!(slots.alarm, Some(at(1)));
-        slots.tick(at(1));
-        assert_eq!(slots.poll(first, Waker::noop()), Poll::Ready(Reply::Late));
-        assert_eq!(
-            (slots.poll(last, Waker::noop()), slots.alarm),
-            (Poll::Pending, Some(at(3)))
-        );
-        slots.tick(at(3));
-        assert_eq!(
-            (slots.release(answered), slots.alarm),
-            (Some(Reply::DONE), None)
-        );
-    }
-
-    #[test]
-    fn wrapping_ids_skip_those_in_use() {
-        let (mut slots, now) = (Slots::default(), Instant::now());
-        assert_eq!(begin(&mut slots, now), 1);
-        slots.last = u32::MAX;
-        assert_eq!(begin(&mut slots, now), 2);
-    }
-}
+mod tests;
