@@ -13,6 +13,9 @@
 //! A ticket has the ID, members and tokens of a write, but no key, and reserves nothing. The commit opens
 //! that write under the rules of `IC.OPEN`. If those would now give the value another code, or a member
 //! is unfit, the reply is `NOWRITE`, and the client sends the value again in the ordinary way.
+//!
+//! A front gets its tickets from `IC.TICKET`, and presents one as the [reference](crate::write_reference)
+//! in a `SET`. That needs no secret, because a front may refer to any write.
 
 use std::{fmt, ops::RangeInclusive, str::FromStr, time::Duration};
 

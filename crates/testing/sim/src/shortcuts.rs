@@ -22,6 +22,16 @@ pub(crate) fn recognize(bytes: &[u8]) -> Option<Shortcut> {
     }
     // The lines that follow the lengths of RESP.
     let words = Vec::from_iter(head.lines().filter(|line| !line.starts_with(['*', '$'])));
+    // A front refers to a ticket by its write alone, and to an open write with its holders.
+    let reference = words.iter().find_map(|it| it.strip_prefix('@'));
+    if let Some((_, write)) = reference.and_then(|it| it.split_once(' '))
+        && !write.contains(' ')
+    {
+        return Some(Shortcut::Ticket {
+            kind: "front ticket",
+            write: write.into(),
+        });
+    }
     match words[..] {
         ["IC.COMMIT", write, _, "TICKET", ..] => Some(Shortcut::Ticket {
             kind: "ticket",

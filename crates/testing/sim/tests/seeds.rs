@@ -148,11 +148,11 @@ fn consistent_beyond_the_fault_tolerance() {
 }
 
 #[test]
-fn library_uses_tickets_and_batches_under_faults() {
+fn clients_use_tickets_and_batches_under_faults() {
     let scenario = Scenario::random(Faults::Often);
     let mut sum = Outcome::default();
     let mut offsets = 0..REPLICA_SEEDS.full;
-    for kind in ["ticket", "batch"] {
+    for kind in ["ticket", "batch", "front ticket"] {
         while !sum.served.contains_key(kind) {
             let offset = offsets
                 .next()

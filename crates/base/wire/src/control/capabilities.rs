@@ -28,6 +28,8 @@ pub enum Capability {
     Contents,
     /// `IC.COMMIT` with `TICKET` and `NEXT`.
     Tickets,
+    /// `IC.TICKET`, and a front's reference to a ticket.
+    FrontTickets,
     /// One that only a later release knows.
     #[serde(other)]
     Unknown,
@@ -58,6 +60,7 @@ impl Capabilities {
                 Decisions,
                 Contents,
                 Tickets,
+                FrontTickets,
             ]),
         }
     }

@@ -69,6 +69,13 @@ pub enum ControlCommand {
         /// The use of [tickets](crate::ticket).
         tickets: TicketOptions,
     },
+    /// `IC.TICKET`: requests a [ticket](crate::ticket) for a value like one that is about to be written.
+    Ticket {
+        /// The key of that value.
+        key: Bytes,
+        /// The size of that value.
+        size: u64,
+    },
     /// `IC.COMPOSE`: makes a value of bytes that the cache already has.
     Compose {
         /// The key to write.
@@ -217,6 +224,7 @@ impl ControlCommand {
             Self::Reserve { .. } => Verb::Reserve,
             Self::Replace { .. } => Verb::Replace,
             Self::Commit { .. } => Verb::Commit,
+            Self::Ticket { .. } => Verb::Ticket,
             Self::Compose { .. } => Verb::Compose,
             Self::Abort { .. } => Verb::Abort,
             Self::Locate { .. } => Verb::Locate,
@@ -262,6 +270,7 @@ impl ControlCommand {
                 words.extend(blind.then(|| word(BLIND)));
                 words.extend(part_of.iter().flat_map(|it| [word(PART), it.clone()]));
             }
+            Self::Ticket { key, size } => words.extend([key.clone(), text(size)]),
             Self::Reserve { write, bytes } => words.extend([text(write), text(bytes)]),
             Self::Replace {
                 write,
@@ -397,6 +406,11 @@ impl ControlCommand {
                     tickets,
                 };
                 (commit, &[][..])
+            }
+            (Verb::Ticket, [key, size, rest @ ..]) => {
+                let key = key.clone();
+                let size = number(size)?;
+                (Self::Ticket { key, size }, rest)
             }
             (Verb::Compose, [key, rest @ ..]) => {
                 let mut rest = rest;

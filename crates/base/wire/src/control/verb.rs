@@ -53,6 +53,7 @@ verbs! {
     Warm "IC.WARM" 3,
     Cached "IC.CACHED" 3,
     Evict "IC.EVICT" 3,
+    Ticket "IC.TICKET" 3,
 }
 
 impl Verb {

@@ -7,6 +7,12 @@ use super::LeaderClient;
 use crate::error_reply::leader_too_old;
 
 impl LeaderClient {
+    /// Returns whether the leader has listed `capability`, and refreshes that list in the background.
+    pub(crate) fn has(&self, capability: Capability) -> bool {
+        self.cached_status();
+        self.0.capabilities.lock().has(capability)
+    }
+
     /// Returns whether the leader has said that it lacks `capability`.
     pub(crate) fn lacks(&self, capability: Capability) -> bool {
         self.0.capabilities.lock().lacks(capability)

@@ -9,12 +9,13 @@ use infinicache_objects::{Database, ReserveMode, Role};
 use infinicache_wire::{
     Attributes, MemberId, Version, WriteId,
     control::{CommitReply, Opened, Placed, PoolStatus, TicketOptions},
-    ticket::{Committed, TicketId},
+    ticket::{Committed, Ticket, TicketId},
     token::Permission,
     write_back::{BacklogReply, BacklogRequest},
 };
 
 use super::{Keyspace, connection_resources::ConnectionResources};
+use crate::{SetOutcome, Upload};
 
 /// Space is reserved ahead, because asking for more costs a smart client a round trip.
 pub(super) const RESERVE_MODE: ReserveMode = ReserveMode::Ahead(16 << 20);
@@ -197,6 +198,25 @@ impl Keyspace {
             reply,
             ticket: ticket.map(Box::new),
         })
+    }
+
+    /// Returns a ticket for a value like that of `size` bytes for `key`. As after a commit, a client that
+    /// overwrites gets none.
+    pub fn issue_ticket(&self, key: &[u8], size: u64) -> Option<Ticket> {
+        let key = self.keys.encode(key);
+        if self.objects.peek(&key).is_some() {
+            return None;
+        }
+        self.objects.issue_ticket(&key, size)
+    }
+
+    /// Like [`Self::commit`], for an upload that may be that of a front's ticket.
+    pub async fn commit_received(
+        &self,
+        upload: Upload,
+        options: &WriteOptions,
+    ) -> Result<SetOutcome, Error> {
+        self.objects.commit_received(upload, options).await
     }
 
     /// Deletes `key` if it has `version`, and returns whether it did.

@@ -1,9 +1,9 @@
 //! Issues [tickets](infinicache_wire::ticket), and opens their writes.
 
-use std::sync::Arc;
+use std::{convert::Infallible, sync::Arc};
 
 use bytes::Bytes;
-use infinicache_engine::Error;
+use infinicache_engine::{CommitOutcome, Error, Pool, Upload, WriteOptions};
 use infinicache_erasure::Code;
 use infinicache_host::{boxed, clock, random};
 use infinicache_wire::{
@@ -18,6 +18,7 @@ use crate::{
     capacity::open_writes::{OpenWrite, ReserveMode},
     gc_queue::{GcQueue, GcTask},
     keys::database::Database,
+    object::ObjectRef,
 };
 
 /// The units that a client may have sent for a ticket. Dropping this frees them.
@@ -129,6 +130,38 @@ impl Objects {
         units.members.clear();
         let opening = writes.open_write(write.with_reserve_mode(ReserveMode::Whole));
         opening.await.map(drop).map_err(|_| Error::NoWrite)
+    }
+
+    /// Commits `upload` under the locks of this handle. The write of a ticket gets only one attempt.
+    ///
+    /// # Errors
+    ///
+    /// See [`Upload::commit`]. [`Error::NoWrite`] if chunks of a ticket are incomplete. That write can never
+    /// take effect, and its front sends the value again.
+    #[boxed]
+    pub async fn commit_received(
+        &self,
+        upload: Upload<Self>,
+        options: &WriteOptions,
+    ) -> Result<CommitOutcome<ObjectRef, Infallible>, Error> {
+        let open = self.shared.writes.open.get(upload.write());
+        let Some(write) = open.filter(|write| write.may_overtake_units) else {
+            return Self::commit_upload(upload.through(self.clone()), options).await;
+        };
+        let outcome = self.commit(write.id, upload.size(), options).await?;
+        // This aborts the write if it is still open.
+        drop(upload);
+        if let Ok(outcome) = outcome.decided() {
+            return Ok(outcome);
+        }
+        // Enough chunks may be complete to be recovered, and a newer leader may have done so already.
+        self.shared
+            .commits
+            .deletes
+            .until_cleared(&write.key)
+            .await?;
+        self.confirm_lease().await?;
+        Err(Error::NoWrite)
     }
 
     /// Frees the units of a ticket that its client will not redeem.

@@ -39,6 +39,7 @@ pub(crate) async fn run(
             part_of.as_ref().map(key).transpose()?;
         }
         ControlCommand::Locate { key: name, .. }
+        | ControlCommand::Ticket { key: name, .. }
         | ControlCommand::Revalidate { key: name }
         | ControlCommand::Warm { key: name, .. }
         | ControlCommand::Backlog { key: name, .. }

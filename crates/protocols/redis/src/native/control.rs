@@ -91,6 +91,10 @@ pub(crate) async fn run(
             );
             document(&committing.await?)
         }
+        ControlCommand::Ticket { key, size } => match keyspace.issue_ticket(&key, size) {
+            Some(ticket) => document(&ticket),
+            None => Ok(BytesFrame::Null),
+        },
         ControlCommand::Compose {
             key,
             composition,

@@ -1,5 +1,7 @@
 //! Tests what becomes of [tickets](infinicache_wire::ticket) that are wrong, unsuitable, late or abandoned.
 
+mod front;
+
 use std::{io::Write as _, net::SocketAddr, time::Duration};
 
 use bytes::Bytes;

@@ -78,6 +78,7 @@ fn commands() -> impl Strategy<Value = ControlCommand> {
             ControlCommand::Evict(name, Box::new(crate::contents::Scope::Directory.into()))
         }),
         keys().prop_map(|key| ControlCommand::Revalidate { key }),
+        (keys(), any::<u64>()).prop_map(|(key, size)| ControlCommand::Ticket { key, size }),
         any::<(u64, u64, u32, bool)>().prop_map(|(holder, number, count, is_last)| {
             ControlCommand::Lease(Box::new(Renewal {
                 holder,
