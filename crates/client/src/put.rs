@@ -13,7 +13,7 @@ use crate::{
     handle::Client,
     metadata::Version,
     options::PutOptions,
-    put_attempt::{Failure, store, store_bytes},
+    put_attempt::{store_bytes, store_source},
     value_source::{StreamSource, TimeoutReader},
 };
 
@@ -79,8 +79,8 @@ impl Client {
 
     /// Streams the contents of `reader` into the value of `key`, and returns the new version.
     ///
-    /// Only a few stripes of the value are buffered at a time, so the client cannot send it again.
-    /// A failover during the transfer fails the put with [`ErrorKind::Unreachable`].
+    /// Only a few stripes of the value are buffered at a time, so the client cannot send a long one
+    /// again. A failover during the transfer may fail the put with [`ErrorKind::Unreachable`].
     ///
     /// ```no_run
     /// # async fn run(client: infinicache_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -103,14 +103,13 @@ impl Client {
     ) -> Result<Version, Error> {
         let mut source = infinicache_engine::Stream(TimeoutReader::new(reader, self.deadline()));
         let key = key.as_ref();
-        let stored = store(self.proxy(key), key, &mut source, options).await;
-        stored.map_err(Failure::into_error)
+        store_source(self.proxy(key), key, &mut source, options).await
     }
 
     /// Writes the items of `stream` as the value of `key`, and returns the new version.
     ///
-    /// Only a few stripes of the value are buffered at a time, so the client cannot send it again.
-    /// A failover during the transfer fails the put with [`ErrorKind::Unreachable`].
+    /// Only a few stripes of the value are buffered at a time, so the client cannot send a long one
+    /// again. A failover during the transfer may fail the put with [`ErrorKind::Unreachable`].
     ///
     /// ```
     /// # infinicache_local::run(async |address| {
@@ -139,7 +138,6 @@ impl Client {
     {
         let mut source = StreamSource::new(stream, self.deadline());
         let key = key.as_ref();
-        let stored = store(self.proxy(key), key, &mut source, options).await;
-        stored.map_err(Failure::into_error)
+        store_source(self.proxy(key), key, &mut source, options).await
     }
 }

@@ -1,21 +1,25 @@
 //! The steps of a put, and what to do when one of them fails.
 
+use std::io;
+
 use bytes::Bytes;
-use infinicache_engine::{CommitOutcome, DynSource, Error as EngineError, Upload};
+use infinicache_engine::{CommitOutcome, DynSource, Error as EngineError, Pieces, Pool, Upload};
 use infinicache_host::boxed;
 use infinicache_remote::{Checkpoint, LeaderClient, Resolution};
+use infinicache_wire::ticket;
 
 use crate::{
     error::{Error, ErrorKind},
     metadata::Version,
     options::PutOptions,
+    value_source::ReadAhead,
 };
 
 /// The maximum number of times that a value is sent.
 const MAX_ATTEMPTS: u32 = 4;
 
 /// A failed attempt to store a value.
-pub(crate) enum Failure {
+enum Failure {
     /// The write ended without effect, because its connection or its leader was lost.
     Aborted(Error),
     /// The upload failed, possibly because of a failover since the checkpoint.
@@ -34,7 +38,7 @@ impl Failure {
         }
     }
 
-    pub(crate) fn into_error(self) -> Error {
+    fn into_error(self) -> Error {
         let (Self::Aborted(error) | Self::Interrupted(error, _) | Self::Final(error)) = self;
         error
     }
@@ -64,9 +68,45 @@ pub(crate) async fn store_bytes(
     }
 }
 
+/// Stores the value of `source`. A short one is first read into memory, because a write with a ticket must be
+/// able to send its value again.
+#[boxed]
+pub(crate) async fn store_source(
+    proxy: &LeaderClient,
+    key: &[u8],
+    source: &mut dyn DynSource,
+    options: PutOptions,
+) -> Result<Version, Error> {
+    // Whole stripes, so that the start of a long value needs no copy.
+    let limit = (ticket::MAX_BYTES as usize + 1).next_multiple_of(proxy.full_stripe());
+    let length = options.size.map_or(limit, |size| size as usize);
+    // The write waits for more memory while it holds this, so several stripes must fit beside it.
+    let may_read_ahead = options.size.is_none_or(|size| size <= ticket::MAX_BYTES)
+        && proxy.may_use_tickets()
+        && proxy.budget().spare() >= limit;
+    let memory = may_read_ahead.then(|| proxy.budget().reserve_spare(length));
+    let mut head = Pieces::default();
+    if let Some(mut memory) = memory.flatten() {
+        let failed = |error: io::Error| Error::from_engine(error.into());
+        let bytes = source.read_boxed(length).await.map_err(failed)?;
+        if options.size.is_some() && bytes.len() < length {
+            let text = format!("value is shorter than its declared size of {length} bytes");
+            return Err(failed(io::Error::new(io::ErrorKind::UnexpectedEof, text)));
+        }
+        let bytes = memory.split(bytes.len()).hold(bytes);
+        drop(memory);
+        if bytes.len() < limit {
+            return store_bytes(proxy, key, bytes, options).await;
+        }
+        head.extend([bytes]);
+    }
+    let stored = store(proxy, key, &mut ReadAhead { head, tail: source }, options).await;
+    stored.map_err(Failure::into_error)
+}
+
 /// Makes one attempt to store a value.
 #[boxed]
-pub(crate) async fn store(
+async fn store(
     proxy: &LeaderClient,
     key: &[u8],
     source: &mut dyn DynSource,

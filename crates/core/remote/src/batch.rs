@@ -2,7 +2,8 @@
 //!
 //! Each operation of a [`batch`] runs its ordinary code. Its lookups, opens and commits wait until the
 //! other operations have reached theirs, and then leave as one pipeline, which the leader runs
-//! concurrently. Each gets its own reply.
+//! concurrently. Each gets its own reply. A write with a ticket needs no open, and its commit waits for
+//! those of the writes that do.
 
 use std::{io, mem, pin::pin, ptr, sync::Arc, time::Duration};
 
@@ -72,7 +73,20 @@ struct State {
     running: usize,
     /// The number of operations that have a request in a pipeline, whether that is sent or not.
     waiting: usize,
+    /// The number of those whose request is a commit.
+    committing: usize,
     unsent: Vec<Pipeline>,
+}
+
+impl State {
+    /// Returns whether no more operations are expected to join a pipeline.
+    fn is_gathered(&self, id: PipelineId) -> bool {
+        if is_for_commits(id) {
+            self.committing >= self.running
+        } else {
+            self.waiting >= self.running
+        }
+    }
 }
 
 /// The requests for one [`Control`] with one retry policy.
@@ -84,6 +98,10 @@ struct Pipeline {
 }
 
 type PipelineId = (usize, Repeat);
+
+fn is_for_commits((_, repeat): PipelineId) -> bool {
+    repeat == Repeat::Never
+}
 
 impl Batch {
     async fn run<F: Future>(&self, operation: F) -> F::Output {
@@ -110,6 +128,7 @@ impl Batch {
         let (sender, replies) = oneshot::channel();
         let is_first = self.change(|state| {
             state.waiting += 1;
+            state.committing += usize::from(is_for_commits(id));
             let caller = (requests.len(), sender);
             let Some(pipeline) = state.unsent.iter_mut().find(|pipeline| pipeline.id == id) else {
                 state.unsent.push(Pipeline {
@@ -133,10 +152,13 @@ impl Batch {
         )
     }
 
-    async fn until_gathered(&self) {
-        let gathered = pin!(self.gathered.notified());
-        if self.change(|state| state.waiting < state.running) {
-            clock::within(LINGER, gathered).await;
+    async fn until_gathered(&self, id: PipelineId) {
+        loop {
+            let gathered = pin!(self.gathered.notified());
+            if self.state.lock().is_gathered(id) {
+                return;
+            }
+            gathered.await;
         }
     }
 }
@@ -151,7 +173,7 @@ struct Duty<'a> {
 
 impl Duty<'_> {
     async fn send(mut self, control: &Control) {
-        self.batch.until_gathered().await;
+        clock::within(LINGER, self.batch.until_gathered(self.id)).await;
         let requests = self.close();
         let mut replies = control.pipeline(self.id.1, &requests).await.into_iter();
         for (count, caller) in self.release() {
@@ -174,7 +196,11 @@ impl Duty<'_> {
             self.close();
         }
         let callers = self.callers.as_mut().map(mem::take).unwrap_or_default();
-        self.batch.state.lock().waiting -= callers.len();
+        let mut state = self.batch.state.lock();
+        state.waiting -= callers.len();
+        if is_for_commits(self.id) {
+            state.committing -= callers.len();
+        }
         callers
     }
 }

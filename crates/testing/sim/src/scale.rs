@@ -11,6 +11,8 @@
 //! - `transfers`: measures pins, flushes and repair;
 //! - `replay`: measures the pods that a trace of loads keeps running.
 
+#[cfg(test)]
+mod client_tickets;
 mod cluster;
 #[cfg(test)]
 mod exchanges;

@@ -67,17 +67,23 @@ impl LeaderClient {
         self.0.writes.lock().remove(&write)?.owner
     }
 
+    /// Returns whether this client's values in memory may use [tickets](infinicache_wire::ticket).
+    pub fn may_use_tickets(&self) -> bool {
+        !self.is_hidden()
+            && self.1.part_of.is_none()
+            && self.direct().is_some()
+            && self.has_tickets()
+    }
+
     /// Returns a client for one write of `size` bytes, which may use a [ticket](infinicache_wire::ticket).
     /// After [`Error::NoWrite`], the caller must be able to send the value again.
     #[must_use]
     pub fn for_value_in_memory(&self, size: u64) -> Self {
-        // A batch shares its round trips already. Without a connection, the leader may be gone, and only
-        // opening the write can wait for the next one without leaving its outcome in doubt.
-        let may_claim = !batch::is_in_batch()
-            && !self.is_hidden()
-            && self.1.part_of.is_none()
-            && self.has_tickets()
-            && self.control().is_connected();
+        // A write with a ticket keeps its buffers until its commit, which waits for the rest of its batch.
+        let has_memory = !batch::is_in_batch() || self.0.budget.spare() as u64 >= size;
+        // Without a connection, the leader may be gone, and only opening the write can wait for the next
+        // one without leaving its outcome in doubt.
+        let may_claim = has_memory && self.may_use_tickets() && self.control().is_connected();
         let claim = self
             .direct()
             .filter(|_| may_claim)
@@ -106,12 +112,12 @@ impl LeaderClient {
         client
     }
 
-    fn has_tickets(&self) -> bool {
+    pub(crate) fn has_tickets(&self) -> bool {
         self.cached_status();
         self.0.capabilities.lock().has(Capability::Tickets)
     }
 
-    fn ticket(&self) -> Option<&Ticket> {
+    pub(crate) fn ticket(&self) -> Option<&Ticket> {
         self.1.tickets.as_ref()?.ticket()
     }
 
@@ -147,7 +153,7 @@ impl LeaderClient {
     }
 
     /// Begins the write of `ticket`, of which the leader learns only with the commit.
-    fn open_ticket(&self, ticket: &Ticket, key: &[u8]) -> Opened {
+    pub(crate) fn open_ticket(&self, ticket: &Ticket, key: &[u8]) -> Opened {
         let key = Bytes::copy_from_slice(key);
         self.recent().remove(&key);
         self.track(ticket.opened.clone(), None, Some((ticket.secret, key)))
