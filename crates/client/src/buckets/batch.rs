@@ -36,7 +36,7 @@ use crate::{
 pub(crate) const CONCURRENT_BATCHES: usize = 4;
 
 /// The bytes of the objects in one batch, as far as they are known. Four cover 5 ms at 25 Gbit/s.
-pub(crate) const BATCH_BYTES: usize = 4 << 20;
+const BATCH_BYTES: usize = 4 << 20;
 
 /// The number of objects that one call transfers concurrently in the ordinary way.
 const CONCURRENT_OBJECTS: usize = 16;
@@ -228,25 +228,11 @@ impl Bucket {
         entries: Vec<Option<Record>>,
     ) -> Vec<Attempt<Reply>> {
         let mut attempts = Vec::from_iter(entries.iter().map(|_| None));
-        let mut batches = Vec::<(Vec<usize>, Vec<Record>)>::new();
-        let mut bytes = 0;
-        for (index, entry) in entries.into_iter().enumerate() {
-            let Some(entry) = entry else { continue };
-            let length = entry.body().len();
-            bytes += length;
-            match batches.last_mut() {
-                Some((indexes, records)) if records.len() < MAX_RECORDS && bytes <= BATCH_BYTES => {
-                    indexes.push(index);
-                    records.push(entry);
-                }
-                _ => {
-                    batches.push((vec![index], vec![entry]));
-                    bytes = length;
-                }
-            }
-        }
+        let entries = entries.into_iter().enumerate();
+        let entries = entries.filter_map(|(index, entry)| Some((index, entry?)));
         let mut sending = Vec::new();
-        for (indexes, records) in batches {
+        for batch in pack(entries, |(_, entry)| entry.body().len()) {
+            let (indexes, records): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
             sending.push(async move { (indexes, self.try_batch(kind, records).await) }.boxed());
         }
         let mut sending = stream::iter(sending)
@@ -393,6 +379,23 @@ impl<'a, T: Send + 'a> Remainder<'a, T> {
         };
         transfers.collect().map(merge).boxed()
     }
+}
+
+/// Splits `items` into batches. `size` returns the bytes of an item's object.
+pub(crate) fn pack<T>(items: impl Iterator<Item = T>, size: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
+    let mut batches = Vec::<Vec<T>>::new();
+    let mut bytes = 0;
+    for item in items {
+        bytes += size(&item);
+        match batches.last_mut() {
+            Some(batch) if batch.len() < MAX_RECORDS && bytes <= BATCH_BYTES => batch.push(item),
+            _ => {
+                bytes = size(&item);
+                batches.push(vec![item]);
+            }
+        }
+    }
+    batches
 }
 
 fn describe(key: &str, headers: &HeaderMap) -> Result<ObjectInfo, Error> {

@@ -299,7 +299,7 @@ impl ObjectReader {
             locations: Some(&self.locations),
             direct_permits: Semaphore::new(CONCURRENT_DIRECT),
         };
-        read.finish(windows::plan(ranges), None).boxed().await
+        read.finish(windows::plan(ranges), None).await
     }
 
     /// Returns whether any bytes have come from the gateway instead of the nodes.

@@ -21,7 +21,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use infinicache_host::{boxed, task};
-use infinicache_wire::{s3_batch::MAX_RECORDS, s3_direct::MAX_INLINE_BYTES};
+use infinicache_wire::s3_direct::MAX_INLINE_BYTES;
 use parking_lot::Mutex;
 use sha1::Sha1;
 use sha2::Sha256;
@@ -35,7 +35,7 @@ use super::{
 };
 use crate::{
     buckets::{
-        batch::{BATCH_BYTES, CONCURRENT_BATCHES},
+        batch::{CONCURRENT_BATCHES, pack},
         read::ObjectReader,
     },
     error::{Error, ErrorKind},
@@ -161,33 +161,14 @@ impl Source {
     /// Returns the indexes of the files for each batch, and those of the other files.
     fn plan_batches(&self, files: &[FileEntry]) -> (Vec<Vec<usize>>, Vec<usize>) {
         let bucket = |index: usize| files[index].path.split('/').next();
-        let mut batches = Vec::<Vec<usize>>::new();
-        let mut singles = Vec::new();
-        let mut bytes = 0;
-        for (index, file) in files.iter().enumerate() {
-            if file.size > MAX_INLINE_BYTES
-                || file.digest.is_some()
-                || self.condition(file).is_none()
-            {
-                singles.push(index);
-                continue;
-            }
-            bytes += file.size as usize;
-            match batches.last_mut() {
-                Some(batch)
-                    if batch.len() < MAX_RECORDS
-                        && bytes <= BATCH_BYTES
-                        && bucket(batch[0]) == bucket(index) =>
-                {
-                    batch.push(index);
-                }
-                _ => {
-                    batches.push(vec![index]);
-                    bytes = file.size as usize;
-                }
-            }
-        }
-        (batches, singles)
+        let (small, singles): (Vec<_>, Vec<_>) = (0..files.len()).partition(|index| {
+            let file = &files[*index];
+            file.size <= MAX_INLINE_BYTES && file.digest.is_none() && self.condition(file).is_some()
+        });
+        let batches = small
+            .chunk_by(|one, next| bucket(*one) == bucket(*next))
+            .flat_map(|run| pack(run.iter().copied(), |index| files[*index].size as usize));
+        (batches.collect(), singles)
     }
 }
 
