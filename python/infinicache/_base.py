@@ -132,24 +132,22 @@ class BaseClient:
         pieces = data if isinstance(data, list | tuple) else [data]
         return self._connection.put(strip_scheme(path), [as_buffer(it) for it in pieces], options or WriteOptions())
 
-    def _can_group(self, count: int) -> bool:
-        """Returns whether `count` objects can share one operation. If not, the following methods return None."""
-        return count > 1 and isinstance(self._connection, Connection)
+    # Each of these returns None unless its objects can share one operation.
 
     def _stat_group(self, paths: list[str]) -> Operation[list[ObjectInfo | None]] | None:
-        return self._connection.stat_many([strip_scheme(it) for it in paths]) if self._can_group(len(paths)) else None
+        return self._connection.stat_many([strip_scheme(it) for it in paths]) if len(paths) > 1 else None
 
     def _get_group(self, paths: list[str]) -> Operation[list[bytes | None]] | None:
-        return self._connection.get_many([strip_scheme(it) for it in paths]) if self._can_group(len(paths)) else None
+        return self._connection.get_many([strip_scheme(it) for it in paths]) if len(paths) > 1 else None
 
     def _read_group_into(self, objects: list[tuple[str, Memory]]) -> Operation[list[int]] | None:
         buffers = [as_buffer(buffer) for _, buffer in objects]
-        if not self._can_group(len(objects)) or any(memoryview(it).nbytes > MAX_GROUPED_BUFFER for it in buffers):
+        if len(objects) < 2 or any(memoryview(it).nbytes > MAX_GROUPED_BUFFER for it in buffers):
             return None
         return self._connection.read_many_into([strip_scheme(path) for path, _ in objects], buffers)
 
     def _put_group(self, objects: list[tuple[str, Data]]) -> Operation[list[str]] | None:
-        if not self._can_group(len(objects)) or any(isinstance(data, list | tuple) for _, data in objects):
+        if len(objects) < 2 or any(isinstance(data, list | tuple) for _, data in objects):
             return None
         buffers = [as_buffer(data) for _, data in objects]
         return self._connection.put_many([strip_scheme(path) for path, _ in objects], buffers)

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
 from ._background import Lookup
-from ._client import Client
+from ._client import Client, run_batch, unless_missing
 from ._types import ObjectInfo, Page
 
 UNREACHABLE = ConnectionError, TimeoutError
@@ -84,6 +84,20 @@ class _Failover:
             return self.origin.read(file, [(start, stop)])[0] if start < stop else b""
 
         return _Operation(self, etag, lambda: self._cache.get(path, start, end, etag), fetch)
+
+    def stat_many(self, paths: list[str]) -> _Operation:
+        return self._group(paths, self._cache.stat_many, self.stat)
+
+    def get_many(self, paths: list[str]) -> _Operation:
+        return self._group(paths, self._cache.get_many, lambda path: self.get(path, 0, None, None))
+
+    def _group(self, paths: list[str], together: Callable[..., Any], alone: Callable[[str], Any]) -> _Operation:
+        """Starts one operation for `paths`. At the origin, each has its own, with its own timeout."""
+
+        def read_each(_: None) -> list[Any]:
+            return run_batch(map(alone, paths), unless_missing)
+
+        return _Operation(self, None, lambda: together(paths), lambda: None, read_each)
 
     def reader(self, path: str, etag: str, planned: Sequence[tuple[int, int]]) -> tuple[str, Any]:
         return etag, None if self.has_switched else self._cache.reader(path, etag, planned)

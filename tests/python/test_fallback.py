@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import s3fs
@@ -86,6 +87,29 @@ def test_cache_dies_during_loads(origin: Minio, tmp_path: Path, path: str, monke
     assert raised.value.errno == errno.ESTALE
     with pytest.raises(ConnectionError):
         choosing.stat(replaced)
+    with pytest.raises(ConnectionError):
+        choosing.get_many(paths)
+
+
+def test_batches_come_from_the_cache_or_else_from_the_origin(cache: Cache, tmp_path: Path, path: str) -> None:
+    paths = [f"{path}/{name}" for name in ("a", "missing", "b")]
+    cache.client().put_many({paths[0]: b"1", paths[2]: b"22"})
+    (directory := tmp_path / path.partition("/")[2]).mkdir(parents=True)
+    (directory / "a").write_bytes(b"333")
+    (directory / "b").write_bytes(b"4444")
+    fallback = f"scratch=file://{tmp_path}"
+
+    up = cache.client(fallback=fallback)
+    up._connection = spy = Mock(wraps=up._connection)
+    client = for_load(up, path)
+    assert client.get_many(paths) == [b"1", None, b"22"]
+    assert [info and info.size for info in client.stat_many(paths)] == [1, None, 2]
+    assert [call[0] for call in spy.method_calls] == ["get_many", "stat_many"]
+
+    client = for_load(Client(closed_port(), timeout=3, fallback=fallback), path)
+    with pytest.warns(RuntimeWarning, match="unreachable"):
+        assert client.get_many(paths) == [b"333", None, b"4444"]
+    assert [info and info.size for info in client.stat_many(paths)] == [3, None, 4]
 
 
 def load_from_both_sides(path: str, behind: Path, unreachable: str) -> None:
