@@ -100,6 +100,7 @@ fn repeat(command: &ControlCommand) -> Repeat {
         | ControlCommand::Fetch { .. } => SameLeader,
         ControlCommand::Nodes
         | ControlCommand::Open { .. }
+        | ControlCommand::Ticket { .. }
         | ControlCommand::Reserve { .. }
         | ControlCommand::Replace { .. }
         | ControlCommand::Locate { .. }
