@@ -10,6 +10,8 @@ pub(crate) struct Arguments {
     count: usize,
     /// The last argument, unless it was large.
     last: Option<Bytes>,
+    /// The first argument after the name, unless it was large.
+    first: Option<Bytes>,
 }
 
 impl Arguments {
@@ -19,6 +21,7 @@ impl Arguments {
             && let Some(name) = args.first()
         {
             self.name = name.to_ascii_lowercase();
+            self.first = args.get(1).cloned();
         }
         self.count += args.len();
         if let Some(last) = args.last() {
@@ -37,7 +40,7 @@ impl Arguments {
     pub(crate) fn key_of_next(&self) -> Option<&Bytes> {
         let is_value = match &self.name[..] {
             b"set" | b"setnx" | b"getset" => self.count == 2,
-            b"setex" | b"psetex" => self.count == 3,
+            b"setex" | b"psetex" => return self.first.as_ref().filter(|_| self.count == 3),
             b"mset" | b"msetnx" => self.count.is_multiple_of(2),
             b"msetex" => !self.count.is_multiple_of(2) && self.count > 2,
             _ => false,
@@ -68,10 +71,17 @@ mod tests {
 
     #[test]
     fn values_are_distinguished_from_keys_and_options() {
-        for line in ["SET k", "getset k", "MSET a 1 k", "msetex 2 a 1 k"] {
+        for line in [
+            "SET k",
+            "SETEX k 10",
+            "psetex k 10",
+            "getset k",
+            "MSET a 1 k",
+            "msetex 2 a 1 k",
+        ] {
             assert_eq!(key_after(line).unwrap(), "k", "{line}");
         }
-        assert!(key_after("SETEX k 10").is_some());
+
         for line in [
             "SET",
             "SET k v IFEQ",
