@@ -72,7 +72,7 @@ impl LeaderClient {
         !self.is_hidden()
             && self.1.part_of.is_none()
             && self.direct().is_some()
-            && self.has_tickets()
+            && self.has(Capability::Tickets)
     }
 
     /// Returns a client for one write of `size` bytes, which may use a [ticket](infinicache_wire::ticket).
@@ -112,12 +112,7 @@ impl LeaderClient {
         client
     }
 
-    pub(crate) fn has_tickets(&self) -> bool {
-        self.cached_status();
-        self.0.capabilities.lock().has(Capability::Tickets)
-    }
-
-    pub(crate) fn ticket(&self) -> Option<&Ticket> {
+    fn ticket(&self) -> Option<&Ticket> {
         self.1.tickets.as_ref()?.ticket()
     }
 
@@ -153,7 +148,7 @@ impl LeaderClient {
     }
 
     /// Begins the write of `ticket`, of which the leader learns only with the commit.
-    pub(crate) fn open_ticket(&self, ticket: &Ticket, key: &[u8]) -> Opened {
+    fn open_ticket(&self, ticket: &Ticket, key: &[u8]) -> Opened {
         let key = Bytes::copy_from_slice(key);
         self.recent().remove(&key);
         self.track(ticket.opened.clone(), None, Some((ticket.secret, key)))
@@ -372,7 +367,7 @@ impl Pool for LeaderClient {
             Some(open) => (open.attributes.clone(), open.unredeemed.take()),
             None => (None, None),
         };
-        let wants_next = self.1.tickets.is_some() && self.has_tickets();
+        let wants_next = self.1.tickets.is_some() && self.has(Capability::Tickets);
         let tickets = TicketOptions {
             redeems,
             wants_next,

@@ -7,8 +7,8 @@ use infinicache_host::clock;
 use infinicache_wire::{MemberId, WriteId, ticket::TicketId};
 use parking_lot::Mutex;
 
-/// The most unused tickets: all 16 of each of 4,096 clients, in 10 MiB. Further clients get none.
-const MAX_TICKETS: usize = 1 << 16;
+/// The most unused tickets: a batch of 256 for each of 1,024 clients, in 40 MiB. Further writes get none.
+const MAX_TICKETS: usize = 1 << 18;
 
 /// The unused tickets, in the order of their IDs and so of their expiry.
 #[derive(Debug, Default)]
