@@ -41,7 +41,7 @@ const CLIENT_TIMEOUT: Duration = Duration::from_secs(15);
 /// The TTL that stands in for no expiry, in milliseconds: a hundred years.
 const NEVER: u64 = 3_200_000_000_000;
 
-/// The key that a batch writes beside the checked one.
+/// The key that a batch, or a `SET` that brings a ticket, writes beside the checked one.
 const NEIGHBOR: &str = "neighbor";
 
 /// The protocol that a client uses.
@@ -276,7 +276,19 @@ async fn over_redis(
             after,
             ..
         } => {
-            let (value, after) = (bytes_of(value), after.to_string());
+            let (id, value, after) = (value, bytes_of(value), after.to_string());
+            // A follower gets a ticket only for a new key, and the few contended keys rarely are.
+            if world.has_replicas()
+                && world.directed.is_none()
+                && value.len() > 64 << 10
+                && id & 4 == 0
+            {
+                world.add_other_key(NEIGHBOR);
+                let words: [&[u8]; 5] = [b"SET", NEIGHBOR.as_bytes(), &value, b"PX", b"1"];
+                if redis.ask(&words).await.is_err() {
+                    return Ok(Completion::Unknown);
+                }
+            }
             let mut words: Vec<&[u8]> = vec![b"SET", key, &value];
             if if_absent {
                 words.push(b"NX");

@@ -149,10 +149,11 @@ fn consistent_beyond_the_fault_tolerance() {
 
 #[test]
 fn clients_use_tickets_and_batches_under_faults() {
-    let scenario = Scenario::random(Faults::Often);
     let mut sum = Outcome::default();
-    let mut offsets = 0..REPLICA_SEEDS.full;
-    for kind in ["ticket", "batch", "front ticket"] {
+    // Only a follower is a front.
+    for (kind, replicas) in [("ticket", 1), ("batch", 1), ("front ticket", 2)] {
+        let scenario = Scenario::random(Faults::Often).with_replicas(replicas);
+        let mut offsets = 0..REPLICA_SEEDS.full;
         while !sum.served.contains_key(kind) {
             let offset = offsets
                 .next()

@@ -11,8 +11,9 @@ const PAGE_BYTES: u64 = 8 << 20;
 /// The time in which one connection fetches a page from the simulated S3, and stores it.
 const ROUND_TRIP: Duration = Duration::from_millis(140);
 
-/// A time at which the simulated S3 has answered the first requests, but none that waited for an answer.
-const FIRST_RESPONSES: Duration = Duration::from_millis(55);
+/// The period in which the first requests are counted, and the number of those in which S3 answers none.
+const SAMPLE_TIME: Duration = Duration::from_millis(5);
+const SAMPLES_OF_ONE_WAVE: usize = 5;
 
 /// Returns the requests at the origin in each of the `periods`, while one client sends a plain `GET` for each
 /// file to its front, or else to a proxy.
@@ -59,8 +60,17 @@ fn plain_gets_have_100_requests_under_way_within_six_round_trips() {
 fn plain_gets_of_many_files_start_at_the_concurrency_of_the_origin() {
     for has_fronts in [true, false] {
         for (files, file_bytes) in [(200, 1 << 20), (64, 16 << 20)] {
-            let counts = requests_in(&[FIRST_RESPONSES], Model { files, file_bytes }, has_fronts);
-            assert_eq!(counts, [64], "{files} files, fronts: {has_fronts}");
+            let model = Model { files, file_bytes };
+            let counts = requests_in(&[SAMPLE_TIME; 24], model, has_fronts);
+            let wave = counts
+                .iter()
+                .skip_while(|count| **count == 0)
+                .take(SAMPLES_OF_ONE_WAVE);
+            assert_eq!(
+                wave.sum::<u64>(),
+                64,
+                "{files} files, fronts: {has_fronts}, {counts:?}"
+            );
         }
     }
 }
