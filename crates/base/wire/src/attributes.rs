@@ -11,7 +11,7 @@ use std::{fmt, iter, sync::Arc};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use crate::Version;
+use crate::id::Version;
 
 /// The name of the entity tag, whose value includes its quotes.
 pub const ETAG: &str = "etag";

@@ -31,7 +31,14 @@ mod policies;
 
 mod traffic;
 
-use infinicache_keys::{self as keys, role};
+pub use infinicache_keys::{
+    database::{Database, bucket_of},
+    internal_key::{FlushScope, InternalKey},
+    namespace::Namespace,
+    page_key::{self, MAX_VALIDATOR_LEN, PageOwner, UNKNOWN_SIZE},
+    role::{ObjectKey, Role},
+    tenant::{self, PerTenant, Prefix},
+};
 
 pub use crate::{
     background_tasks::BackgroundTasks,
@@ -48,13 +55,6 @@ pub use crate::{
         counts::HostCounts,
         protection::{Protection, working_holders},
         tolerance::Tolerance,
-    },
-    keys::{
-        database::{Database, bucket_of},
-        internal_key::{FlushScope, InternalKey},
-        namespace::Namespace,
-        page_key::{self, MAX_VALIDATOR_LEN, PageOwner, UNKNOWN_SIZE},
-        tenant::{self, PerTenant, Prefix},
     },
     metadata::{
         catalog::{
@@ -81,6 +81,5 @@ pub use crate::{
     },
     owner::{Deleted, ObjectOwner, Recovery},
     policies::{KeyPolicies, PolicyDefaults},
-    role::{ObjectKey, Role},
     traffic::Traffic,
 };

@@ -33,6 +33,10 @@ use std::{
 use bytes::Bytes;
 use infinicache_engine::Error;
 use infinicache_host::fail_point;
+use infinicache_keys::{
+    database::Database,
+    role::{ObjectKey, Role},
+};
 use infinicache_pool::PoolClock;
 use infinicache_tiers::Log;
 use infinicache_wire::{Version, hidden_database::PINS_KEY};
@@ -43,11 +47,9 @@ use self::{
     tombstones::Tombstones, uploads::Uploads,
 };
 use crate::{
-    keys::database::Database,
     object::{Extents, Object, ObjectRef},
     owner::Owners,
     policies::KeyPolicies,
-    role::{ObjectKey, Role},
 };
 
 /// The object metadata of one leader term.

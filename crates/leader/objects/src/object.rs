@@ -41,6 +41,10 @@ use std::{
 
 use bytes::Bytes;
 use infinicache_erasure::{Code, Geometry};
+use infinicache_keys::{
+    database::Database,
+    role::{ObjectKey, Role},
+};
 use infinicache_membership::{list_label::ListLabel, recovered_state::RecoveredObject};
 use infinicache_tiers::Backup;
 use infinicache_wire::{Attributes, ChunkId, MemberId, Version, WriteId, pages::Record};
@@ -52,11 +56,7 @@ use self::{
     expiration::Expiration, fetches::Fetches, record_state::RecordState,
     reference_bit::ReferenceBit, residence::Residence,
 };
-use crate::{
-    keys::database::Database,
-    metadata::uploads::UnfinishedUpload,
-    role::{ObjectKey, Role},
-};
+use crate::metadata::uploads::UnfinishedUpload;
 
 /// Marks a missing chunk in a list of holders. Smaller than using `Option<MemberId>`.
 const NO_MEMBER: MemberId = MemberId(u32::MAX);

@@ -4,14 +4,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use infinicache_host::hash::HashMap;
+use infinicache_keys::{
+    internal_key::FlushScope,
+    role::{ObjectKey, Role},
+};
 use infinicache_membership::recovered_state::RecoveredObject;
 use infinicache_wire::{MemberId, Version};
 
 use crate::{
     hosts::protection::Protection,
-    keys::internal_key::FlushScope,
     object::{OriginRecord, Slice},
-    role::{ObjectKey, Role},
 };
 
 /// A feature that stores objects of its own.

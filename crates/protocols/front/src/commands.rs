@@ -29,11 +29,11 @@ use infinicache_wire::{
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     io::{AsyncWrite, AsyncWriteExt},
+    sync::oneshot,
     time,
 };
 use tokio_util::sync::CancellationToken;
 
-use self::tickets::Unconfirmed;
 use crate::{
     argument::Arguments,
     caller::Caller,
@@ -82,6 +82,14 @@ pub(crate) struct Commands<'a, R, W> {
 struct ReadAhead {
     value: Bytes,
     rest: Command,
+}
+
+/// A command that refers to a ticket, and has no reply yet.
+struct Unconfirmed {
+    command: Command,
+    read_ahead: ReadAhead,
+    is_refused: oneshot::Receiver<bool>,
+    failed: oneshot::Sender<()>,
 }
 
 /// The connection to the leader.

@@ -14,8 +14,7 @@ use infinicache_wire::{
     write_back::{BacklogReply, BacklogRequest},
 };
 
-use super::{Keyspace, connection_resources::ConnectionResources};
-use crate::{SetOutcome, Upload};
+use super::{Keyspace, SetOutcome, Upload, connection_resources::ConnectionResources};
 
 /// Space is reserved ahead, because asking for more costs a smart client a round trip.
 pub(super) const RESERVE_MODE: ReserveMode = ReserveMode::Ahead(16 << 20);

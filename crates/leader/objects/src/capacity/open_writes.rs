@@ -18,6 +18,10 @@ use infinicache_host::{
     hash::{IdDashMap, dash_map},
     random,
 };
+use infinicache_keys::{
+    database::Database,
+    role::{ObjectKey, Role},
+};
 use infinicache_membership::Epoch;
 use infinicache_pool::Member;
 use infinicache_wire::{
@@ -27,10 +31,8 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::{growth::Admission, sizing::LARGE_BYTES};
 use crate::{
-    keys::database::Database,
     metadata::{quotas::Incoming, uploads::UnfinishedUpload},
     object::{Content, Extent, Object, labels::label_length},
-    role::{ObjectKey, Role},
 };
 
 /// A write that is idle for this long is aborted.
@@ -468,7 +470,7 @@ mod tests {
         let writes = OpenWrites::new(Epoch::new(1, 0));
         let record = infinicache_wire::pages::Record::supplied(Version::default(), 5, 5, 1);
         for (database, is_counted) in [(Database::default(), true), (Database::MIRRORS, false)] {
-            let page = crate::keys::page_key::encode(&database.encode(b"key"), &record, 5, 0);
+            let page = infinicache_keys::page_key::encode(&database.encode(b"key"), &record, 5, 0);
             let next = || writes.next_id_for(&page);
             assert_eq!(next().sequence.abs_diff(next().sequence) == 1, is_counted);
         }

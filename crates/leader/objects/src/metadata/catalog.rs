@@ -30,6 +30,10 @@ use std::{
 
 use dashmap::Entry;
 use infinicache_host::{fail_point, hash::DashMap, task};
+use infinicache_keys::{
+    namespace::Namespace,
+    tenant::{PerTenant, Prefix},
+};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use self::{
@@ -48,13 +52,7 @@ use super::{
     key_leases::KeyLeases,
     removals::Removals,
 };
-use crate::{
-    keys::{
-        namespace::Namespace,
-        tenant::{PerTenant, Prefix},
-    },
-    object::{ByKey, Object},
-};
+use crate::object::{ByKey, Object};
 
 /// The index of all objects in the cache.
 #[derive(Debug)]

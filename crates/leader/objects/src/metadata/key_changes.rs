@@ -14,9 +14,8 @@ use std::sync::{
 };
 
 use infinicache_host::hash::DashMap;
+use infinicache_keys::{database::Database, tenant::Prefix};
 use parking_lot::RwLock;
-
-use crate::keys::{database::Database, tenant::Prefix};
 
 tokio::task_local! {
     /// The author of the command that this task runs, if a listener needs it.

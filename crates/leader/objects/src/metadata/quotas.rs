@@ -16,12 +16,11 @@ use std::{
 };
 
 use infinicache_engine::Error;
-use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
-
-use crate::keys::{
+use infinicache_keys::{
     database::Database,
     tenant::{PerTenant, Prefix},
 };
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 /// No value fits under a global limit below this, which is roughly the overhead of one value.
 const MIN_LIMIT: u64 = 1 << 10;

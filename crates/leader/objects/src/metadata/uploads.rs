@@ -17,9 +17,8 @@ use std::{
 
 use bytes::Bytes;
 use infinicache_host::{clock, hash::DashMap};
+use infinicache_keys::role::Role;
 use parking_lot::Mutex;
-
-use crate::role::Role;
 
 /// How long an upload stays active after it has received bytes. This is short, because the parts of
 /// a client that was killed must make room for its next attempt.

@@ -6,13 +6,13 @@ use std::{
 };
 
 use bytes::Bytes;
+use infinicache_keys::{
+    page_key::{self, PageOwner},
+    role::Role,
+};
 use infinicache_wire::Version;
 
 use super::{Content, Extent, ExtentList, Object, OriginRecord, Owner, Slice};
-use crate::{
-    keys::page_key::{self, PageOwner},
-    role::Role,
-};
 
 /// Where the bytes of a value are.
 #[derive(Clone, Copy, Debug)]

@@ -6,11 +6,11 @@
 use std::sync::LazyLock;
 
 use bytes::Bytes;
+use infinicache_keys::{database::Database, role::Role};
 use infinicache_membership::label;
 use infinicache_wire::Attributes;
 
 use super::{Content, Object};
-use crate::{keys::database::Database, role::Role};
 
 /// Returns the attributes to store for an object with this key and these attributes.
 pub(crate) fn stored_attributes<'a>(

@@ -1,7 +1,7 @@
 //! What the leader knows about one version of an origin's object.
 //!
 //! The key's own object is an empty *head* that refers to the record, so expiry, deletion and
-//! recovery work as for any value. The bytes are in [pages](crate::keys::page_key), which are
+//! recovery work as for any value. The bytes are in [pages](infinicache_keys::page_key), which are
 //! stored and evicted one by one, and outlive the head until the object is revalidated. If this
 //! cache wrote the version, they are also in the [extents of that write](super::written).
 
@@ -15,6 +15,7 @@ use std::{
 
 use bytes::Bytes;
 
+use infinicache_keys::page_key::{self, UNKNOWN_SIZE};
 use infinicache_membership::list_label::ListLabel;
 use infinicache_wire::{
     Attributes,
@@ -23,7 +24,6 @@ use infinicache_wire::{
 use parking_lot::{Mutex, MutexGuard};
 
 use super::{OriginRecord, Slice, Written, fetches::Fetches};
-use crate::keys::page_key::{self, UNKNOWN_SIZE};
 
 impl OriginRecord {
     /// Creates a record. With `is_sized` false, the keys of its pages do not contain its size.

@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use infinicache_host::clock;
+use infinicache_keys::database::{Database, bucket_of};
 use infinicache_membership::list_label::{ListEntry, ListLabel};
 use infinicache_wire::{Version, inventory::MAX_LABEL};
 
 use super::{Owner, Slice, WritePath, Written};
-use crate::keys::database::{Database, bucket_of};
 
 /// The limit on an encoded list, which leaves room in a label for an S3 key and the attributes.
 const MAX_LIST_BYTES: usize = MAX_LABEL - (8 << 10);

@@ -20,6 +20,7 @@ use bytes::Bytes;
 use infinicache_engine::{CommitOutcome, Error, Expiry, WriteOptions, full_node_pauses};
 use infinicache_erasure::{Code, Geometry};
 use infinicache_host::{boxed, fail_point, stall_point, sync_point};
+use infinicache_keys::role::ObjectKey;
 use infinicache_membership::{
     Epoch, finish_quorum::FinishQuorum, label, quorum_timeout::CALL_TIMEOUT,
 };
@@ -44,7 +45,6 @@ use crate::{
         ChunkReclaimer, Content, ExtentList, Object, ObjectRef,
         labels::{guard_label, label_kind, stored_attributes},
     },
-    role::ObjectKey,
 };
 
 /// The delays in milliseconds after which a member is asked again for a unit that is still on its way.

@@ -10,6 +10,12 @@ use std::{ops::Range, sync::Arc};
 use bytes::Bytes;
 use infinicache_engine::{CommitOutcome, Error, Upload, WriteOptions};
 use infinicache_host::{boxed, fail_point};
+use infinicache_keys::{
+    database::{Database, bucket_of},
+    internal_key::InternalKey,
+    namespace::Namespace,
+    role::{ObjectKey, Role},
+};
 use infinicache_membership::label;
 use infinicache_wire::{
     Attributes,
@@ -19,14 +25,8 @@ use infinicache_wire::{
 
 use super::Objects;
 use crate::{
-    keys::{
-        database::{Database, bucket_of},
-        internal_key::InternalKey,
-        namespace::Namespace,
-    },
     metadata::uploads::UnfinishedUpload,
     object::{Extent, ExtentList, Object, ObjectRef, Slice, content::Layout, labels::label_length},
-    role::{ObjectKey, Role},
 };
 
 /// The write that stores a composed value, or the reason why there is none.

@@ -4,13 +4,12 @@
 //! its loss is an eviction, and nothing waits for its node.
 
 use infinicache_erasure::{Code, UNIT_MAX};
-
-use crate::{
-    keys::page_key,
-    metadata::Metadata,
-    object::Object,
+use infinicache_keys::{
+    page_key,
     role::{ObjectKey, Role},
 };
+
+use crate::{metadata::Metadata, object::Object};
 
 /// Returns the code for `size` bytes under a stored key, if it is not their `usual` one.
 pub(super) fn code(

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use infinicache_host::fail_point;
+use infinicache_keys::{database::Database, role::Role};
 use tracing::debug;
 
 use super::delete::Deletes;
 use crate::{
     capacity::backup_requests::{BackupRequests, awaits_backup},
-    keys::database::Database,
     metadata::{
         Metadata,
         catalog::{
@@ -19,7 +19,6 @@ use crate::{
         uploads::UnfinishedUpload,
     },
     object::{Extent, Object},
-    role::Role,
 };
 
 /// How many recently used values a write that can be repeated passes over, in search of those with

@@ -9,15 +9,15 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use infinicache_engine::{Error, WriteOptions};
 use infinicache_host::{boxed, clock, fail_point, task};
+use infinicache_keys::{
+    database::Database,
+    internal_key::{FlushScope, InternalKey},
+    tenant::Prefix,
+};
 use tracing::debug;
 
 use super::{BATCH_SIZE, Objects};
 use crate::{
-    keys::{
-        database::Database,
-        internal_key::{FlushScope, InternalKey},
-        tenant::Prefix,
-    },
     metadata::{catalog::flushes::Flush, key_changes::Change},
     object::Object,
     owner::Deleted,

@@ -7,6 +7,7 @@ use std::{
 
 use infinicache_erasure::Code;
 use infinicache_host::boxed;
+use infinicache_keys::database::Database;
 use infinicache_pool::Usable;
 use infinicache_tiers::kept::{self, FREE_OVERHEAD_PERCENT, without_parity};
 use infinicache_wire::{NodeClass, Version, cache_report::KeptReport, hidden_database::PINS_KEY};
@@ -14,7 +15,6 @@ use infinicache_wire::{NodeClass, Version, cache_report::KeptReport, hidden_data
 use super::Objects;
 use crate::{
     hosts::awake::AwakeHosts,
-    keys::database::Database,
     metadata::catalog::retention::{Pinned, Retention, Worth},
     object::{ChunkReclaimer, Object},
 };

@@ -1,12 +1,10 @@
 //! Quotas, and the usage that counts toward them.
 
 use infinicache_engine::Error;
+use infinicache_keys::tenant::{PerTenant, Prefix};
 
 use super::Objects;
-use crate::{
-    keys::tenant::{PerTenant, Prefix},
-    metadata::{catalog::tally::Tally, quotas::QuotaOwner},
-};
+use crate::metadata::{catalog::tally::Tally, quotas::QuotaOwner};
 
 /// A tenant's usage and quota.
 #[derive(Clone, Debug)]

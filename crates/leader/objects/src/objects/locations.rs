@@ -5,6 +5,7 @@ use std::sync::Arc;
 use infinicache_engine::Error;
 use infinicache_erasure::Code;
 use infinicache_host::boxed;
+use infinicache_keys::role::ObjectKey;
 use infinicache_pool::Member;
 use infinicache_wire::NodeClass;
 
@@ -13,7 +14,6 @@ use crate::{
     capacity::Share,
     hosts::protection::Protection,
     object::{ChunkReclaimer, Object},
-    role::ObjectKey,
 };
 
 impl Objects {

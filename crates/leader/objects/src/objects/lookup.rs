@@ -8,6 +8,7 @@ use std::{
 use bytes::Bytes;
 use infinicache_engine::{Error, Holders};
 use infinicache_host::{boxed, random};
+use infinicache_keys::{namespace::Namespace, tenant::Prefix};
 use infinicache_wire::{
     Version,
     control::Located,
@@ -17,7 +18,6 @@ use infinicache_wire::{
 
 use super::Objects;
 use crate::{
-    keys::{namespace::Namespace, tenant::Prefix},
     metadata::{
         catalog::listing::Listing,
         key_changes::{KeyChanges, WatchedKey},

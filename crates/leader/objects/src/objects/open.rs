@@ -11,6 +11,10 @@ use bytes::Bytes;
 use infinicache_engine::{Error, Refusal};
 use infinicache_erasure::Code;
 use infinicache_host::{clock, fail_point};
+use infinicache_keys::{
+    database::Database,
+    role::{ObjectKey, Role},
+};
 use infinicache_pool::Member;
 use infinicache_wire::{ChunkId, MemberId, NodeClass, WriteId, control::Opened};
 use tracing::debug;
@@ -28,10 +32,8 @@ use crate::{
         sizing::LARGE_BYTES,
     },
     gc_queue::{GcQueue, GcTask},
-    keys::database::Database,
     metrics::Metrics,
     object::Object,
-    role::{ObjectKey, Role},
 };
 
 /// The target of a write that rewrites an existing value.

@@ -7,12 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use infinicache_engine::{Error, Expiry, Upload, WriteOptions};
 use infinicache_host::boxed;
+use infinicache_keys::internal_key::{InternalKey, PieceId};
 
 use super::{Objects, value_reader::ValueReader};
-use crate::{
-    keys::internal_key::{InternalKey, PieceId},
-    object::{ExtentList, ObjectRef, Slice, extent_list::MIN_PIECE_COST},
-};
+use crate::object::{ExtentList, ObjectRef, Slice, extent_list::MIN_PIECE_COST};
 
 impl Objects {
     /// How long after its last piece a value is merged into one object.

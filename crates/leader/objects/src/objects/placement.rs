@@ -19,6 +19,7 @@ use infinicache_engine::{
 };
 use infinicache_erasure::{Code, Geometry};
 use infinicache_host::{boxed, clock};
+use infinicache_keys::role::ObjectKey;
 use infinicache_membership::label;
 use infinicache_platform::Site;
 use infinicache_pool::{Member, Nodes, Usable};
@@ -40,7 +41,6 @@ use crate::{
     hosts::{awake::AwakeHosts, protection::Protection},
     metadata::Metadata,
     object::Object,
-    role::ObjectKey,
 };
 
 /// The largest failure for which a value's code is chosen.

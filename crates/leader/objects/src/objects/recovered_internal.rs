@@ -12,20 +12,20 @@ use infinicache_host::{
     fail_point,
     hash::{HashMap, HashSet},
 };
+use infinicache_keys::{
+    database::Database,
+    internal_key::{InternalKey, PieceId},
+    page_key,
+    role::Role,
+};
 use infinicache_membership::{
     label::Kind, list_label::ListLabel, recovered_state::RecoveredObject,
 };
 use infinicache_wire::{MemberId, Version};
 
 use crate::{
-    keys::{
-        database::Database,
-        internal_key::{InternalKey, PieceId},
-        page_key,
-    },
     metadata::{Metadata, catalog::flushes::Flush},
     object::{Content, ExtentList, Slice},
-    role::Role,
 };
 
 type Recovered = RecoveredObject<MemberId>;

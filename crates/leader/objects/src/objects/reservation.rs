@@ -9,6 +9,7 @@ use std::{
 
 use infinicache_engine::Error;
 use infinicache_host::clock;
+use infinicache_keys::{role::Role, tenant::Prefix};
 use infinicache_pool::Member;
 use infinicache_wire::{MemberId, footprint::MAX_KEY_LEN_ON_DISK};
 use parking_lot::Mutex;
@@ -27,7 +28,6 @@ use crate::{
         open_writes::{OpenWrite, OpenWriteState, ReserveMode},
         pressure::Pressures,
     },
-    keys::tenant::Prefix,
     metadata::{
         Metadata,
         catalog::{
@@ -38,7 +38,6 @@ use crate::{
         quotas::Quota,
     },
     object::Object,
-    role::Role,
 };
 
 /// How long a write waits for space that is being freed, or that is temporarily not evictable.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use infinicache_keys::tenant::Prefix;
 use infinicache_membership::read_quorum;
 use infinicache_pool::Member;
 use infinicache_wire::{
@@ -11,10 +12,7 @@ use infinicache_wire::{
 use prometheus_client::registry::Registry;
 
 use super::Objects;
-use crate::{
-    hosts::{awake::AwakeHosts, counts::HostCounts, tolerance::Tolerance},
-    keys::tenant::Prefix,
-};
+use crate::hosts::{awake::AwakeHosts, counts::HostCounts, tolerance::Tolerance};
 
 impl Objects {
     /// Returns how many hosts can fail and leave a read quorum. The leader may die with a host, and its

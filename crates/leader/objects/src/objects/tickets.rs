@@ -6,6 +6,7 @@ use bytes::Bytes;
 use infinicache_engine::{CommitOutcome, Error, Pool, Upload, WriteOptions};
 use infinicache_erasure::Code;
 use infinicache_host::{boxed, clock, random};
+use infinicache_keys::database::Database;
 use infinicache_wire::{
     ChunkId, MemberId, NodeClass, WriteId,
     control::Opened,
@@ -17,7 +18,6 @@ use super::{Objects, issued_tickets::Issued};
 use crate::{
     capacity::open_writes::{OpenWrite, ReserveMode},
     gc_queue::{GcQueue, GcTask},
-    keys::database::Database,
     object::ObjectRef,
 };
 

@@ -24,7 +24,7 @@ use infinicache_remote::{LeaderClient, TicketClaim};
 use infinicache_resp::{Command, STREAM_THRESHOLD, request};
 use tokio::{io::AsyncWrite, sync::oneshot};
 
-use super::{Commands, ReadAhead, Upstream, lock};
+use super::{Commands, ReadAhead, Unconfirmed, Upstream, lock};
 use crate::{argument::Arguments, error::Interruption, write::TicketUpload};
 
 /// A session whose last writes had no ticket probably overwrites keys, and would be given none. After
@@ -38,14 +38,6 @@ pub(super) struct Claimed {
     length: usize,
     memory: Reservation,
     /// Pauses the use of tickets.
-    failed: oneshot::Sender<()>,
-}
-
-/// A command that refers to a ticket, and has no reply yet.
-pub(super) struct Unconfirmed {
-    command: Command,
-    read_ahead: ReadAhead,
-    is_refused: oneshot::Receiver<bool>,
     failed: oneshot::Sender<()>,
 }
 

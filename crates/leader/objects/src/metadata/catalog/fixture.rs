@@ -3,12 +3,10 @@
 use std::sync::Arc;
 
 use infinicache_erasure::{Code, Geometry};
+use infinicache_keys::role::{ObjectKey, Role};
 use infinicache_wire::{ChunkId, MemberId, Version, WriteId};
 
-use crate::{
-    object::{ChunkReclaimer, Object, expiration::Expiration},
-    role::{ObjectKey, Role},
-};
+use crate::object::{ChunkReclaimer, Object, expiration::Expiration};
 
 struct NoopReclaimer;
 

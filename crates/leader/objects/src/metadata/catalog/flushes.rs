@@ -5,10 +5,11 @@ use std::sync::{
     atomic::{AtomicBool, Ordering::SeqCst},
 };
 
+use infinicache_keys::internal_key::FlushScope;
 use infinicache_wire::Version;
 use parking_lot::{RwLock, RwLockReadGuard};
 
-use crate::{keys::internal_key::FlushScope, object::Object};
+use crate::object::Object;
 
 /// The removal of all values in a scope that are older than a version.
 #[derive(Debug)]

@@ -6,13 +6,11 @@
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 
 use bytes::Bytes;
+use infinicache_keys::{database::Database, namespace::Namespace};
 use infinicache_wire::listing::{ListEntry, ListPage, ListRequest, MAX_LIMIT};
 
 use super::ordered::SlotsByKey;
-use crate::{
-    keys::{database::Database, namespace::Namespace},
-    object::Object,
-};
+use crate::object::Object;
 
 /// The number of keys or slots that a step visits. Steps hold the ring lock, which blocks all changes.
 pub(super) const STEP: usize = 256;

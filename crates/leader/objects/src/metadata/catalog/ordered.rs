@@ -6,10 +6,9 @@
 
 use std::{collections::BTreeMap, mem, sync::Arc};
 
-use crate::{
-    keys::{database::Database, internal_key::FlushScope},
-    object::Object,
-};
+use infinicache_keys::{database::Database, internal_key::FlushScope};
+
+use crate::object::Object;
 
 /// The maximum number of indexed prefixes in a database. Every change is compared with each, so
 /// beyond that the whole database is indexed.

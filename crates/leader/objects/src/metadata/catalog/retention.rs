@@ -8,12 +8,13 @@ use std::{
 
 use bytes::Bytes;
 use infinicache_host::fail_point;
-
-use crate::{
-    keys::{database::Database, tenant::Prefix},
-    object::Object,
+use infinicache_keys::{
+    database::Database,
     role::{ObjectKey, Role},
+    tenant::Prefix,
 };
+
+use crate::object::Object;
 
 /// The default of `--protect-recent`.
 pub(crate) const PROTECT_RECENT: Duration = Duration::from_secs(600);

@@ -11,6 +11,11 @@ use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
 };
 
+use infinicache_keys::{
+    database::Database,
+    namespace::Namespace,
+    tenant::{PerTenant, Prefix},
+};
 use infinicache_wire::NodeClass;
 
 use self::recency::{ColdestFirst, LastUse, Order, Queues, Scope, Step};
@@ -22,14 +27,7 @@ use super::{
     retention::{Retention, Worth},
     tally::Tally,
 };
-use crate::{
-    keys::{
-        database::Database,
-        namespace::Namespace,
-        tenant::{PerTenant, Prefix},
-    },
-    object::{Object, reference_bit::FIRST_ACCEPTED},
-};
+use crate::object::{Object, reference_bit::FIRST_ACCEPTED};
 
 /// The maximum number of objects that [`Ring::oldest_use`] adds up.
 const MAX_OLDEST: usize = 64;

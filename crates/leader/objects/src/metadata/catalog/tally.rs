@@ -1,6 +1,8 @@
 //! Key, object and byte counts.
 
-use crate::{keys::database::Database, object::Object};
+use infinicache_keys::database::Database;
+
+use crate::object::Object;
 
 /// Usage statistics for a set of objects.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -174,10 +174,11 @@ impl Candidates {
 
 #[cfg(test)]
 mod tests {
+    use infinicache_keys::tenant::Prefix;
     use proptest::prelude::*;
 
     use super::*;
-    use crate::{keys::tenant::Prefix, metadata::catalog::fixture};
+    use crate::metadata::catalog::fixture;
 
     fn ring(objects: &[Arc<Object>]) -> Ring {
         let mut ring = Ring::default();

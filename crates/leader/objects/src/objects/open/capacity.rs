@@ -5,6 +5,7 @@ use std::sync::Arc;
 use infinicache_engine::Error;
 use infinicache_erasure::Code;
 use infinicache_host::{boxed, clock};
+use infinicache_keys::role::Role;
 use infinicache_pool::Member;
 use infinicache_wire::WriteId;
 
@@ -17,7 +18,6 @@ use crate::{
     metadata::catalog::retention::Worth,
     object::Object,
     objects::eviction::Evictor,
-    role::Role,
 };
 
 impl Writes {

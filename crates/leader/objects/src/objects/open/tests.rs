@@ -2,13 +2,13 @@ use std::pin::pin;
 
 use infinicache_engine::{Condition, WriteOptions};
 
+use infinicache_keys::tenant::Prefix;
 use tokio::time;
 
 use super::*;
 use crate::{
     capacity::{Outlook, Share},
     fixture::OneNode,
-    keys::tenant::Prefix,
     metadata::{key_changes::Change, key_locks::HeldKeys},
     object::ObjectRef,
     objects::eviction::Evictor,

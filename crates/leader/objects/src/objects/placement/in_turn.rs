@@ -6,11 +6,12 @@ use std::{
 };
 
 use infinicache_engine::{Code, placement::place_in_turn};
+use infinicache_keys::{page_key, role::ObjectKey};
 use infinicache_pool::Member;
 use infinicache_wire::NodeClass;
 
 use super::{Placement, Survive};
-use crate::{hosts::protection::Protection, keys::page_key, role::ObjectKey};
+use crate::hosts::protection::Protection;
 
 /// The place of an extent among those of its object.
 #[derive(Clone, Copy, Debug)]

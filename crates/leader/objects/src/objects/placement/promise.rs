@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use infinicache_erasure::Code;
 use infinicache_host::fail_point;
+use infinicache_keys::role::ObjectKey;
 use infinicache_pool::Member;
 use infinicache_wire::NodeClass;
 
@@ -14,7 +15,6 @@ use crate::{
         protection::{Protection, working_holders},
     },
     object::Object,
-    role::ObjectKey,
 };
 
 impl Placement {

@@ -2,16 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use infinicache_keys::{internal_key::FlushScope, tenant::Prefix};
 use infinicache_wire::Version;
 use proptest::{collection::vec, option, prelude::*};
 
 use super::*;
-use crate::{
-    keys::{internal_key::FlushScope, tenant::Prefix},
-    metadata::{
-        catalog::{Catalog, fixture, flushes::Flush},
-        key_changes::Change,
-    },
+use crate::metadata::{
+    catalog::{Catalog, fixture, flushes::Flush},
+    key_changes::Change,
 };
 
 const NOW_MS: u64 = 100;

@@ -8,7 +8,9 @@ use std::{
     ops::Bound::{self, Excluded, Included, Unbounded},
 };
 
-use crate::{keys::tenant::Prefix, metadata::catalog::retention::Worth};
+use infinicache_keys::tenant::Prefix;
+
+use crate::metadata::catalog::retention::Worth;
 
 /// The maximum number of objects that one iteration requeues, which bounds how long it holds the
 /// ring lock. Any other used objects are visited last, in their old order.
