@@ -238,7 +238,7 @@ async fn connect<'a>(
 ) -> Option<&'a mut Connected> {
     if connection.is_none() {
         let runs: Vec<_> = world.state().runs.values().cloned().collect();
-        let run = if chance(60) {
+        let run = if chance(if world.has_front_tickets { 10 } else { 60 }) {
             world.leader()
         } else {
             pick(&runs)
@@ -276,13 +276,9 @@ async fn over_redis(
             after,
             ..
         } => {
-            let (id, value, after) = (value, bytes_of(value), after.to_string());
+            let (value, after) = (bytes_of(value), after.to_string());
             // A follower gets a ticket only for a new key, and the few contended keys rarely are.
-            if world.has_replicas()
-                && world.directed.is_none()
-                && value.len() > 64 << 10
-                && id & 4 == 0
-            {
+            if world.has_front_tickets {
                 world.add_other_key(NEIGHBOR);
                 let words: [&[u8]; 5] = [b"SET", NEIGHBOR.as_bytes(), &value, b"PX", b"1"];
                 if redis.ask(&words).await.is_err() {

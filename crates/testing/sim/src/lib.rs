@@ -140,6 +140,8 @@ fn play(scenario: &Scenario) -> Outcome {
                 swarm.with_classes()
             } else if scenario.is_elastic {
                 swarm.elastic()
+            } else if scenario.has_front_tickets {
+                swarm.with_streamed_values()
             } else {
                 swarm
             };

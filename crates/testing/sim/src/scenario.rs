@@ -21,6 +21,8 @@ pub struct Scenario {
     pub survives_host: bool,
     /// True if some clients write values with attributes.
     pub has_attributes: bool,
+    /// True if most clients send `SET`s to followers, with values for which those use tickets.
+    pub has_front_tickets: bool,
     /// True if the proxies serve the keys as a bucket, and there are S3 clients and mirrors.
     pub has_gateway: bool,
     /// The modes of `--encrypt-links` between which new proxies alternate. Fronts use the first.
@@ -47,6 +49,7 @@ impl Scenario {
             is_elastic: false,
             survives_host: false,
             has_attributes: false,
+            has_front_tickets: false,
             has_gateway: false,
             link_modes: [LinkEncryption::Off; 2],
             saves: None,
@@ -103,6 +106,15 @@ impl Scenario {
     pub fn with_attributes(self) -> Self {
         Self {
             has_attributes: true,
+            ..self
+        }
+    }
+
+    /// Makes most clients write through a follower, with tickets.
+    #[must_use]
+    pub fn with_front_tickets(self) -> Self {
+        Self {
+            has_front_tickets: true,
             ..self
         }
     }

@@ -274,6 +274,16 @@ impl Swarm {
         }
     }
 
+    /// Makes most values so large that a follower sends them to the nodes itself.
+    pub(crate) fn with_streamed_values(self) -> Self {
+        Self {
+            sizes: Weighted::new(&[(Size::Small, 1), (Size::Shard, 9)]),
+            pace: self.pace.min(300),
+            pause: self.pause.max(2_500),
+            ..self
+        }
+    }
+
     /// Leaves more time between faults, because an S3 write can take several requests.
     pub(crate) fn with_gateway(self) -> Self {
         Self {

@@ -150,15 +150,19 @@ fn consistent_beyond_the_fault_tolerance() {
 #[test]
 fn clients_use_tickets_and_batches_under_faults() {
     let mut sum = Outcome::default();
-    // Only a follower is a front.
-    for (kind, replicas) in [("ticket", 1), ("batch", 1), ("front ticket", 2)] {
-        let scenario = Scenario::random(Faults::Often).with_replicas(replicas);
+    let alone = Scenario::random(Faults::Often);
+    let fronts = alone.clone().with_replicas(3).with_front_tickets();
+    for (kind, scenario) in [
+        ("ticket", &alone),
+        ("batch", &alone),
+        ("front ticket", &fronts),
+    ] {
         let mut offsets = 0..REPLICA_SEEDS.full;
         while !sum.served.contains_key(kind) {
             let offset = offsets
                 .next()
                 .unwrap_or_else(|| panic!("no {kind}: {sum:?}"));
-            sum.count(&search_from(first_seed() + offset, 1, &scenario));
+            sum.count(&search_from(first_seed() + offset, 1, scenario));
         }
     }
 }
@@ -189,6 +193,15 @@ fn consistent_with_replicas() {
             |sum, count| sum.acknowledged > count,
         );
     }
+}
+
+#[test]
+#[ignore = "slow unless optimized: `just test-full` runs it"]
+fn consistent_while_followers_use_tickets() {
+    check_all_severities(
+        |it| it.with_replicas(3).with_front_tickets(),
+        |sum, count| sum.served.get("front ticket") > Some(&(count / 2)),
+    );
 }
 
 #[test]

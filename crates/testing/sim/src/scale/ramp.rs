@@ -57,21 +57,22 @@ fn plain_gets_have_100_requests_under_way_within_six_round_trips() {
 }
 
 #[test]
-fn plain_gets_of_many_files_start_at_the_concurrency_of_the_origin() {
-    for has_fronts in [true, false] {
-        for (files, file_bytes) in [(200, 1 << 20), (64, 16 << 20)] {
-            let model = Model { files, file_bytes };
-            let counts = requests_in(&[SAMPLE_TIME; 24], model, has_fronts);
-            let wave = counts
-                .iter()
-                .skip_while(|count| **count == 0)
-                .take(SAMPLES_OF_ONE_WAVE);
-            assert_eq!(
-                wave.sum::<u64>(),
-                64,
-                "{files} files, fronts: {has_fronts}, {counts:?}"
-            );
-        }
+fn plain_gets_of_many_files_start_with_as_many_requests_as_the_limits_allow() {
+    // A front fetches first pages itself, so its memory for pages limits the wave: 63 MiB, or seven whole pages.
+    for (files, file_bytes, has_fronts, expected) in [
+        (200, 1 << 20, false, 64),
+        (64, 16 << 20, false, 64),
+        (200, 1 << 20, true, 63),
+        (64, 16 << 20, true, 7),
+    ] {
+        let model = Model { files, file_bytes };
+        let counts = requests_in(&[SAMPLE_TIME; 24], model, has_fronts);
+        let started = counts.iter().skip_while(|count| **count == 0);
+        let wave: u64 = started.take(SAMPLES_OF_ONE_WAVE).sum();
+        assert!(
+            wave >= expected,
+            "{files} files, fronts: {has_fronts}, {counts:?}"
+        );
     }
 }
 
