@@ -38,6 +38,14 @@ class Copies(ScriptedCase):
         self.assertEqual(self.moved_bytes, 0)
         self.assert_copies_are_conditional()
 
+    def test_copy_that_may_still_arrive_is_not_acknowledged(self) -> None:
+        self.start()
+        self.origin.put("source", SMALL)
+        self.once("copy", lambda _: error(504))
+        with self.fails("InternalError"):
+            self.s3.copy_object(Bucket="ckpt", Key="copy", CopySource="ckpt/source")
+        self.assertEqual(self.kinds("copy").count("copy"), 1)
+
     def test_written_source_is_renamed_without_the_origin_and_uploaded_once(self) -> None:
         self.start(",survive=nodes,backlog=30MiB")
         self.hold_writes()

@@ -78,6 +78,9 @@ pub(crate) async fn forward(
 }
 
 /// Repeats `request` after a server error. `SlowDown` is left to the client, which may have waited long.
+///
+/// A failed attempt may still arrive, so this is only for the requests of a multipart upload: they do nothing once
+/// it has ended.
 pub(crate) async fn with_retries<T, F: Future<Output = Result<T>>>(
     request: impl Fn() -> F,
 ) -> Result<T> {
