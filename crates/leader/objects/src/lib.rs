@@ -68,9 +68,9 @@ pub use crate::{
     },
     object::{
         Content, Extent, ExtentList, Object, ObjectRef, OriginRecord, Slice, WritePath, Written,
+        check::Check,
         content::Layout,
         fetches::{Fetches, PassOutlook},
-        record_state::Check,
         reference_bit::next_stamp,
     },
     objects::{

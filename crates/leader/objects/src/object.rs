@@ -12,8 +12,9 @@
 //! - [`content`], [`chunks`], [`labels`]: where its bytes are, who holds them, and what is stored with them;
 //! - [`expiration`], [`reference_bit`], [`residence`]: its expiry time, last use and location;
 //! - [`extent_list`], [`extents`]: values whose bytes are in several objects, or are shared;
-//! - [`origin_record`], [`record_state`], [`fetches`], [`written`]: the objects of origins.
+//! - [`origin_record`], [`record_state`], [`check`], [`fetches`], [`written`]: the objects of origins.
 
+pub(crate) mod check;
 mod chunks;
 pub(crate) mod content;
 pub(crate) mod expiration;
@@ -22,13 +23,14 @@ mod extents;
 pub(crate) mod fetches;
 pub(crate) mod labels;
 mod origin_record;
-pub(crate) mod record_state;
+mod record_state;
 pub(crate) mod reference_bit;
 mod residence;
 mod written;
 
 use std::{
     borrow::Borrow,
+    collections::BTreeSet,
     fmt,
     hash::{Hash, Hasher},
     ops::Range,
@@ -47,14 +49,16 @@ use infinicache_keys::{
 };
 use infinicache_membership::{list_label::ListLabel, recovered_state::RecoveredObject};
 use infinicache_tiers::Backup;
-use infinicache_wire::{Attributes, ChunkId, MemberId, Version, WriteId, pages::Record};
+use infinicache_wire::{
+    Attributes, ChunkId, MemberId, Version, WriteId, contents::FileLabel, pages::Record,
+};
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use tokio::sync::Notify;
 
 use self::{
-    expiration::Expiration, fetches::Fetches, record_state::RecordState,
-    reference_bit::ReferenceBit, residence::Residence,
+    check::Check, expiration::Expiration, fetches::Fetches, reference_bit::ReferenceBit,
+    residence::Residence,
 };
 use crate::metadata::uploads::UnfinishedUpload;
 
@@ -190,6 +194,27 @@ pub struct OriginRecord {
     pub uncounted: AtomicU64,
     state: Mutex<RecordState>,
     fetches: Mutex<Fetches>,
+}
+
+/// The mutable part of an [`OriginRecord`]. Only [`record_state`] reads and changes it.
+#[derive(Debug, Default)]
+struct RecordState {
+    /// The pages that may be in the catalog.
+    pages: BTreeSet<u64>,
+    group: Option<u64>,
+    label: Option<Box<FileLabel>>,
+    model: Option<Arc<dyn fmt::Debug + Send + Sync>>,
+    is_storing_head: bool,
+    expires_at: Option<u64>,
+    is_confirmed: bool,
+    attributes: Option<Attributes>,
+    confirmed_at: Option<Instant>,
+    /// When the last request for this object alone began that found this version, in Unix seconds.
+    described_second: u64,
+    /// True if listings show it differently, as they may a flushed write, so that it must not cause any.
+    is_unlisted: bool,
+    /// The last check that a read has started.
+    check: Option<Arc<Check>>,
 }
 
 /// The write that a version came from.

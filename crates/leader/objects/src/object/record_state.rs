@@ -1,7 +1,6 @@
 //! What the leader has learned about one version of an origin's object: its pages, its metadata and its age.
 
 use std::{
-    collections::BTreeSet,
     fmt, mem,
     ops::RangeBounds,
     sync::{Arc, OnceLock},
@@ -12,39 +11,7 @@ use infinicache_host::clock;
 use infinicache_wire::{Attributes, contents::FileLabel};
 use tokio_util::sync::CancellationToken;
 
-use super::OriginRecord;
-
-/// The mutable part of an [`OriginRecord`].
-#[derive(Debug, Default)]
-pub(super) struct RecordState {
-    /// The pages that may be in the catalog.
-    pages: BTreeSet<u64>,
-    group: Option<u64>,
-    label: Option<Box<FileLabel>>,
-    model: Option<Arc<dyn fmt::Debug + Send + Sync>>,
-    is_storing_head: bool,
-    expires_at: Option<u64>,
-    is_confirmed: bool,
-    attributes: Option<Attributes>,
-    confirmed_at: Option<Instant>,
-    /// When the last request for this object alone began that found this version, in Unix seconds.
-    described_second: u64,
-    /// True if listings show it differently, as they may a flushed write, so that it must not cause any.
-    is_unlisted: bool,
-    /// The last check that a read has started.
-    check: Option<Arc<Check>>,
-}
-
-/// A request that asks the origin whether a version is current. Concurrent reads share it.
-#[derive(Debug)]
-pub struct Check {
-    /// When the request to the origin was started.
-    pub began: Instant,
-    /// Cancelled when the check ends, with any result.
-    pub ended: CancellationToken,
-    /// Not set if the origin failed.
-    pub is_current: OnceLock<bool>,
-}
+use super::{OriginRecord, check::Check};
 
 impl OriginRecord {
     /// Takes over the pages and fetches of `other`, which described this version before its size was known.
