@@ -1,6 +1,7 @@
 //! The encoding of keys in the catalog of an infinicache leader. It knows no object and no node.
 //!
-//! Only this crate can tell the kind of a key from its bytes. Other crates ask for its [`role`].
+//! Only this crate tells the kind of a key from its bytes, with the names that gateways share in
+//! `wire::hidden_database`. The leader's other crates ask for its [`role`].
 //!
 //! - [`database`]: numbered databases;
 //! - [`tenant`]: tenant prefixes;
