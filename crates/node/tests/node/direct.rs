@@ -165,7 +165,7 @@ async fn next(stream: &mut TcpStream, decoder: &mut Decoder) -> Option<Frame> {
 }
 
 async fn ask(stream: &mut TcpStream, decoder: &mut Decoder, request: Request) -> Option<Reply> {
-    send(stream, request.into_frame(7, infinicache_wire::MemberId(0))).await;
+    send(stream, request.into_frame(7, MemberId(0))).await;
     let frame = next(stream, decoder).await?;
     Some(Reply::from_frame(frame).unwrap())
 }
@@ -368,7 +368,7 @@ async fn unit_without_memory_is_skipped_and_its_link_goes_on() {
     for _ in 0..16 {
         let (mut stream, mut decoder) = client(&link, 1, Permission::Put, &secret()).await;
         let mut unit = Outbox::new();
-        unit.push(put(1, 0, 200_000).into_frame(7, infinicache_wire::MemberId(0)));
+        unit.push(put(1, 0, 200_000).into_frame(7, MemberId(0)));
         let mut start = bytes::Buf::take(&mut unit, 20_000);
         stream.write_all_buf(&mut start).await.unwrap();
         refusals.spawn(async move {
