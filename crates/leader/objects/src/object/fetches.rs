@@ -48,7 +48,7 @@ struct Lease {
     is_streamed: bool,
 }
 
-/// What a pass can do for a reader of a missing page.
+/// Whether a reader can get a missing page from a download of the whole object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PassOutlook {
     /// The page is on its way.
@@ -197,7 +197,7 @@ impl Fetches {
         self.is_sequential || self.is_pass_exclusive
     }
 
-    /// Says what a pass can do for a reader of the missing page `index`.
+    /// Returns whether a reader can get the missing page `index` from a pass.
     ///
     /// # Errors
     ///

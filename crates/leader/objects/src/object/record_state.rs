@@ -93,7 +93,7 @@ impl OriginRecord {
             clock::unix_seconds().saturating_sub((clock::now() - at).as_secs());
     }
 
-    /// Records whether a listing that began at `at` has this version. Returns whether that confirms it anew.
+    /// Records whether a listing that began at `at` has this version. Returns whether that is the newest confirmation.
     pub fn record_listing(&self, at: Instant, is_listed: bool) -> bool {
         let mut state = self.state.lock();
         let is_newer = state.confirmed_at < Some(at);
