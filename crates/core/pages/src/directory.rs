@@ -102,6 +102,16 @@ pub trait Directory: Send + Sync + 'static {
     /// Streams a range after [`Page::Relayed`].
     fn relay(&self, range: Range<u64>) -> Chunks;
 
+    /// Asks the cache to fetch `range` without this process's memory. Returns whether it does.
+    fn prefetch(&self, _range: Range<u64>) -> BoxFuture<'_, bool> {
+        Box::pin(std::future::ready(false))
+    }
+
+    /// Returns whether [`Self::prefetch`] is worth giving up a lease for.
+    fn can_prefetch(&self) -> bool {
+        false
+    }
+
     /// Returns whether page `index` is known to be cached, so that it needs no fetching ahead.
     fn is_cached(&self, _index: u64) -> bool {
         false

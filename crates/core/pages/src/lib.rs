@@ -15,7 +15,7 @@
 //! In reading order:
 //!
 //! - `directory`: the operations that a reader needs, and their errors;
-//! - `reader`: reads a range, and reads ahead;
+//! - `reader`: reads a range, and reads ahead; `finder`: gets one page;
 //! - `fetches`: the fetches in progress in this process;
 //! - `flight`: the bytes of one page while it is fetched and stored;
 //! - `memory`: shares buffer memory between origins;
@@ -26,6 +26,7 @@
 mod blocks;
 mod directory;
 mod fetches;
+mod finder;
 mod flight;
 mod memory;
 mod reader;

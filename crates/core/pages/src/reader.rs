@@ -12,7 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use infinicache_engine::Reservation;
+
 use infinicache_host::{backoff::Backoff, clock, task};
 use infinicache_wire::pages::{Intent, Record};
 use tokio::{task::JoinHandle, time};
@@ -20,8 +20,8 @@ use tokio::{task::JoinHandle, time};
 use crate::{
     directory::{Chunks, Directory, Page, PageError, PageQuery},
     fetches::{Pages, WINDOW},
-    flight::{End, Flight},
-    memory::Share,
+    finder::{Finder, Segment, Supply},
+    flight::End,
 };
 
 /// The maximum number of pages that are fetched beyond a request that continues earlier ones.
@@ -76,21 +76,6 @@ impl Pages {
 /// second. It also grows with the distance, in case the origin limits each connection.
 fn slow_start(pages: u64, elapsed: Duration) -> u64 {
     1 + pages / 4 + pages * 500 / (elapsed.as_millis() as u64).max(1)
-}
-
-/// The place from which a reader gets its next bytes.
-enum Supply {
-    Memory(Arc<Flight>),
-    /// A flight of the leader in this process, and the memory for the bytes that are left.
-    Borrowed(Arc<Flight>, Reservation),
-    Stored(Chunks),
-    Relayed(Chunks),
-}
-
-/// A supply, and the offset at which it ends.
-struct Segment {
-    supply: Supply,
-    end: u64,
 }
 
 struct Reader {
@@ -323,53 +308,6 @@ impl Reader {
 
     fn record(&self) -> &Record {
         self.finder.directory.record()
-    }
-}
-
-/// The part of a reader that its read-ahead tasks share.
-#[derive(Clone)]
-struct Finder {
-    pages: Pages,
-    directory: Arc<dyn Directory>,
-}
-
-impl Finder {
-    /// Returns the supply of a page, or `None` if it is busy. Starts its fetch if it is missing.
-    /// Relayed bytes may extend to `limit`.
-    async fn find(
-        &self,
-        query: PageQuery,
-        limit: u64,
-        share: Option<Share>,
-    ) -> Result<Option<Segment>, PageError> {
-        let Self { pages, directory } = self;
-        let (index, range) = (query.index, query.range.clone());
-        let mut end = range.end;
-        let supply = match pages.join(directory.record(), index, &range) {
-            Some(flight) => Supply::Memory(flight),
-            None => match directory.find(query.clone()).await? {
-                Page::Stored(chunks, until) => {
-                    end = until;
-                    Supply::Stored(chunks)
-                }
-                Page::Missing(lease) => {
-                    Supply::Memory(pages.fetch(directory.clone(), query, lease, share))
-                }
-                Page::Busy => return Ok(None),
-                Page::Relayed(until) => {
-                    end = until.min(limit).max(end);
-                    let rest = range.start..end;
-                    if query.intent == Intent::Read
-                        && let Some((flight, memory)) = pages.borrow(directory.record(), &rest)
-                    {
-                        Supply::Borrowed(flight, memory)
-                    } else {
-                        Supply::Relayed(directory.relay(rest))
-                    }
-                }
-            },
-        };
-        Ok(Some(Segment { supply, end }))
     }
 }
 

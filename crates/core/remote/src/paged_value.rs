@@ -274,6 +274,20 @@ impl Directory for RemoteDirectory {
         stream::try_unfold(None, next).boxed()
     }
 
+    fn prefetch(&self, range: Range<u64>) -> BoxFuture<'_, bool> {
+        async move {
+            let leader = self.0.leader();
+            let warming = leader.warm(&self.0.value.key, vec![range]).await;
+            warming.is_ok_and(|warming| warming.is_some_and(|warming| warming.is_running))
+        }
+        .boxed()
+    }
+
+    fn can_prefetch(&self) -> bool {
+        // `IC.WARM` has only the selected database.
+        self.0.value.database.is_none()
+    }
+
     fn is_cached(&self, index: u64) -> bool {
         let start = self.record().page(index).start;
         self.0.finder.extents.is_cached(start)

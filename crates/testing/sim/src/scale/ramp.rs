@@ -58,7 +58,7 @@ fn plain_gets_have_100_requests_under_way_within_six_round_trips() {
 
 #[test]
 fn plain_gets_of_many_files_start_with_as_many_requests_as_the_limits_allow() {
-    // A front fetches first pages itself, so its memory for pages limits the wave: 63 MiB, or seven whole pages.
+    // A front fetches first pages itself, so its memory for pages limits the first wave: 63 MiB, or seven whole pages.
     for (files, file_bytes, has_fronts, expected) in [
         (200, 1 << 20, false, 64),
         (64, 16 << 20, false, 64),
@@ -72,6 +72,17 @@ fn plain_gets_of_many_files_start_with_as_many_requests_as_the_limits_allow() {
         assert!(
             wave >= expected,
             "{files} files, fronts: {has_fronts}, {counts:?}"
+        );
+    }
+}
+
+#[test]
+fn front_without_memory_for_first_pages_has_64_requests_under_way_within_three_round_trips() {
+    for (files, file_bytes) in [(200, 4 << 20), (64, 16 << 20), (200, 16 << 20)] {
+        let counts = requests_in(&[ROUND_TRIP; 3], Model { files, file_bytes }, true);
+        assert!(
+            counts.iter().any(|count| *count >= 64),
+            "{files} files of {file_bytes} bytes: {counts:?}"
         );
     }
 }
