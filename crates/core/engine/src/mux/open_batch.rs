@@ -11,6 +11,9 @@ use super::round::Place;
 /// How much the deadlines in one batch may differ. All of its requests expire at that of the first.
 const MAX_DEADLINE_SPREAD: Duration = Duration::from_millis(10);
 
+/// The ID of a request that expects a reply, until its frame is sent. In a batch it stays.
+const UNASSIGNED_ID: u32 = NO_REPLY_ID + 1;
+
 /// The frames at the end of a connection's queue that others may still join.
 #[derive(Debug, Default)]
 pub(super) struct OpenBatch {
@@ -92,7 +95,7 @@ impl OpenBatch {
 
     /// Adds a request whose reply goes to `place`.
     pub(super) fn ask(&mut self, mut frame: Frame, place: Place, made: Instant, deadline: Instant) {
-        frame.header.id = NO_REPLY_ID + 1;
+        frame.header.id = UNASSIGNED_ID;
         self.push(frame);
         match &mut self.callers {
             Some(callers) => {
