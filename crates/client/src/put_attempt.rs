@@ -55,7 +55,7 @@ pub(crate) async fn store_bytes(
     let options = options.size(value.len() as u64);
     let mut attempts = 1;
     loop {
-        let pool = proxy.for_value_in_memory(value.len() as u64);
+        let pool = proxy.for_value_in_memory(key, value.len() as u64);
         let failure = match store(&pool, key, &mut value.clone(), options).await {
             Ok(version) => return Ok(version),
             Err(failure) => failure,

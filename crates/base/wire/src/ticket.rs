@@ -14,6 +14,13 @@
 //! that write under the rules of `IC.OPEN`. If those would now give the value another code, or a member
 //! is unfit, the reply is `NOWRITE`, and the client sends the value again in the ordinary way.
 //!
+//! An overwrite takes as few round trips only on the members of the old value, where the new chunks cover the old
+//! ones. So it brings no ticket, unless it was on those members and the old value was younger than a ticket's
+//! [`LIFETIME`]. That key will probably be overwritten again, and gets a ticket [in place](Ticket::is_in_place).
+//!
+//! In a [write-back](crate::write_back) bucket, the commit also reserves the room in the backlog. It replies
+//! `NOWRITE` instead of waiting for room.
+//!
 //! A front gets its tickets from `IC.TICKET`, and presents one as the [reference](crate::write_reference)
 //! in a `SET`. That needs no secret, because a front may refer to any write.
 
@@ -41,6 +48,9 @@ pub struct Ticket {
     pub sizes: RangeInclusive<u64>,
     /// The write, with its routes.
     pub opened: Opened,
+    /// True if the members are those of the value that has brought the ticket, so that it is best kept for that key.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_in_place: bool,
 }
 
 impl Ticket {
@@ -94,6 +104,9 @@ pub struct Committed {
     /// The next ticket, if the client has asked for one and the pool has settled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ticket: Option<Box<Ticket>>,
+    /// True if the write is in a backlog and may be [acknowledged](crate::write_back::BacklogRequest::Acknowledge).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_safe: bool,
 }
 
 #[cfg(test)]
@@ -126,6 +139,7 @@ mod tests {
             let committed = Committed {
                 reply,
                 ticket: None,
+                is_safe: false,
             };
             assert_eq!(serde_json::to_string(&committed).unwrap(), plain);
             assert_eq!(

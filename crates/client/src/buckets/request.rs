@@ -74,6 +74,10 @@ impl Request {
             .filter(|_| self.query.is_empty())
     }
 
+    pub(super) fn path(&self) -> &str {
+        &self.path
+    }
+
     pub(super) fn body_length(&self) -> u64 {
         self.body.iter().map(|it| it.len() as u64).sum()
     }

@@ -42,7 +42,7 @@ pub(super) async fn store(gateways: &Gateways, request: Request) -> Result<Strin
     let mut claim = gateways
         .usable_nodes()
         .zip(bucket)
-        .and_then(|(nodes, bucket)| nodes.claim_ticket(bucket, size));
+        .and_then(|(nodes, bucket)| nodes.claim_ticket(bucket, request.path().as_bytes(), size));
     if let Some(ticketed) = claim.take_if(|claim| claim.ticket().is_some()) {
         let connection = gateways.connect(&mut retry).await?;
         match Box::pin(store_with_ticket(connection, gateways, &request, ticketed)).await {

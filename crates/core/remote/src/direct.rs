@@ -413,9 +413,24 @@ impl Direct {
     }
 
     /// See [`Tickets::claim`].
-    pub(crate) fn claim_ticket(&self, bucket: &str, size: u64) -> Option<TicketClaim> {
+    pub(crate) fn claim_ticket(&self, bucket: &str, key: &[u8], size: u64) -> Option<TicketClaim> {
         self.tickets
-            .claim(bucket, size, |opened| self.is_linked_to(opened))
+            .claim(bucket, key, size, |opened| self.is_linked_to(opened))
+    }
+
+    /// Returns a claim that only requests a ticket.
+    pub(crate) fn claim_next_ticket(
+        &self,
+        bucket: &str,
+        key: &[u8],
+        size: u64,
+    ) -> Option<TicketClaim> {
+        self.tickets.claim(bucket, key, size, |_| false)
+    }
+
+    /// See [`Tickets::has`].
+    pub(crate) fn has_ticket(&self, bucket: &str, key: &[u8], size: u64) -> bool {
+        self.tickets.has(bucket, key, size)
     }
 
     /// Returns whether all members of a write have an open link. The relay takes no units for a ticket.

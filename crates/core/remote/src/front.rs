@@ -116,10 +116,10 @@ impl LeaderClient {
     }
 
     /// Returns the claim for a forwarded value of `size` bytes, unless it should neither use nor request a ticket.
-    pub fn claim_front_ticket(&self, size: u64) -> Option<TicketClaim> {
+    pub fn claim_front_ticket(&self, key: &[u8], size: u64) -> Option<TicketClaim> {
         let direct = self.direct()?;
         self.has(Capability::FrontTickets)
-            .then(|| direct.claim_ticket("", size))?
+            .then(|| direct.claim_ticket("", key, size))?
     }
 
     /// Requests a ticket for a value like that of `size` bytes for `key`. Any failure gives `None`.

@@ -13,6 +13,7 @@ pub(crate) mod holder;
 mod locate;
 pub(crate) mod located_value;
 pub(crate) mod pool;
+mod tickets;
 
 use std::{
     net::SocketAddr,

@@ -9,6 +9,7 @@ use infinicache_wire::{
     Attributes, Version, WriteId,
     control::{CommitReply, TicketOptions},
     ticket::TicketId,
+    write_back::UNFLUSHED,
 };
 
 use crate::{
@@ -57,7 +58,7 @@ impl LeaderClient {
                 (None, _) => {}
             }
         }
-        let pool = self.for_value_in_memory(value.len() as u64);
+        let pool = self.for_value_in_memory(key, value.len() as u64);
         match pool
             .send_and_commit(key, value.clone(), attributes.clone(), options)
             .await
@@ -65,6 +66,33 @@ impl LeaderClient {
             Err(Error::NoWrite) => self.send_and_commit(key, value, attributes, options).await,
             stored => stored,
         }
+    }
+
+    /// Stores `value` in the backlog of `bucket` with a ticket. Also returns whether the write may be acknowledged.
+    ///
+    /// # Errors
+    ///
+    /// After [`Error::NoWrite`] the write can never take effect, and needs a reservation. After any other error,
+    /// the value may or may not have been stored.
+    #[boxed]
+    pub async fn put_in_backlog(
+        &self,
+        bucket: &str,
+        key: &[u8],
+        mut value: Bytes,
+        attributes: Attributes,
+        options: &WriteOptions,
+    ) -> Result<Option<(Version, bool)>, Error> {
+        let size = value.len() as u64;
+        let pool = self.with_claim(size, |direct| direct.claim_ticket(bucket, key, size));
+        pool.ticket().ok_or(Error::NoWrite)?;
+        let upload = pool.upload(key, Some(size), false, &mut value).await;
+        let upload = upload.map_err(|_| Error::NoWrite)?;
+        pool.set_attributes(upload.write(), attributes);
+        Ok(match Self::commit_once(upload, options).await? {
+            CommitOutcome::Stored { version, .. } => Some((version, pool.is_write_safe())),
+            CommitOutcome::ConditionFailed { .. } => None,
+        })
     }
 
     #[boxed]
@@ -148,6 +176,7 @@ impl LeaderClient {
         options: &WriteOptions,
     ) -> Stored {
         let checkpoint = self.checkpoint();
+        let is_unflushed = attributes.get(UNFLUSHED).is_some();
         let tickets = TicketOptions {
             redeems: Some((ticket.secret, key.clone())),
             wants_next: true,
@@ -165,6 +194,8 @@ impl LeaderClient {
                     "not all members completed the write: the outcome is unknown".into(),
                 ))
             }
+            // The next leader knows an entry by another write than that of its bytes.
+            Err(error) if is_unflushed => Err(error),
             Err(error) => {
                 self.recover(key, ticket.write, options, checkpoint, error)
                     .await

@@ -16,6 +16,7 @@ mod prefix_listing;
 mod remote_pages;
 pub(crate) mod small_objects;
 pub(crate) mod smart_client;
+mod tickets;
 mod transfers;
 
 use std::{convert::Infallible, ops::Range, sync::Arc, time::Duration};

@@ -76,8 +76,8 @@ pub use crate::{
     objects::{
         Channels, Closed, ObjectSettings, Objects, housekeeping::Damage, limits::TenantUsage,
         object_reader::ObjectReader, open::Migration, placement::Survive,
-        reconcile::fetch_inventory_page, stored_extents::StoredExtent, value_reader::ValueReader,
-        writing::belongs_to_origin,
+        reconcile::fetch_inventory_page, stored_extents::StoredExtent, tickets::TicketPlacement,
+        value_reader::ValueReader, writing::belongs_to_origin,
     },
     owner::{Deleted, ObjectOwner, Recovery},
     policies::{KeyPolicies, PolicyDefaults},

@@ -76,7 +76,7 @@ mod small;
 mod status;
 pub(crate) mod stored_extents;
 
-mod tickets;
+pub(crate) mod tickets;
 pub(crate) mod value_reader;
 
 pub(crate) mod writing;

@@ -47,6 +47,7 @@ pub use crate::{
     object::Object,
     range::{ByteRange, content_range},
     server::{Handler, MAX_HEADER_BYTES, Request, Response, ServerOptions, serve},
+    source::ShortBody,
     store::{Store, UploadFailure},
     uncommitted::Uncommitted,
 };

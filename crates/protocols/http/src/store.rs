@@ -22,7 +22,7 @@ use crate::{
     body::ByteStream,
     direct_upload::DirectUpload,
     object::{Object, Readers},
-    source::{BodySource, read_exactly, too_long},
+    source::{BodySource, ShortBody, too_long},
     uncommitted::{Place, Uncommitted},
 };
 
@@ -243,21 +243,22 @@ impl Store {
         body: ByteStream,
     ) -> Result<Uncommitted, UploadFailure> {
         let leader = self.connect().await?;
-        let length = size
-            .filter(|size| (1..=ticket::MAX_BYTES).contains(size))
-            .map(|size| size as usize);
-        // With spare memory, because the write needs more for its stripe.
-        let Some((length, memory)) =
-            length.and_then(|length| Some((length, leader.budget().reserve_spare(length)?)))
-        else {
+        let Some(memory) = size.and_then(|size| self.reserve_short_body(size)) else {
             return self.try_upload(key, size, body).await;
         };
-        let value = read_exactly(body, length, leader.budget()).await?;
         Ok(Uncommitted {
             leader: leader.clone(),
             key: key.clone(),
-            place: Place::Memory(memory.hold(value)),
+            place: Place::Memory(memory.read(body).await?),
         })
+    }
+
+    /// Reserves the memory for a body of `size` bytes, if it suits a ticket and the memory is spare.
+    pub fn reserve_short_body(&self, size: u64) -> Option<ShortBody> {
+        let length = (1..=ticket::MAX_BYTES)
+            .contains(&size)
+            .then_some(size as usize)?;
+        ShortBody::reserve(self.leader().budget(), length)
     }
 
     /// Like [`upload`](Self::upload), but the client sends the value to the nodes.

@@ -23,6 +23,11 @@ pub(crate) enum Place {
 }
 
 impl Uncommitted {
+    /// Returns the client that commits the value.
+    pub fn leader(&self) -> &LeaderClient {
+        &self.leader
+    }
+
     /// Makes this the value of its key. Returns `None` if a condition in `options` is not met.
     ///
     /// # Errors

@@ -124,9 +124,8 @@ pub(crate) async fn upload(
         .transpose();
     let ticket =
         ticket.map_err(|_| S3Error::INVALID_ARGUMENT.because("ic-ticket must be a ticket's ID"))?;
-    // A write-back bucket must know that there is room before the bytes are sent.
     let may_have_ticket =
-        call.bucket.mode == WriteMode::CacheOnly && !call.target.query.has("uploadId");
+        call.bucket.mode != WriteMode::Through && !call.target.query.has("uploadId");
     if ticket.is_some() && !may_have_ticket {
         return Err(needs_bytes());
     }

@@ -277,7 +277,7 @@ async fn over_redis(
             ..
         } => {
             let (value, after) = (bytes_of(value), after.to_string());
-            // A follower gets a ticket only for a new key, and the few contended keys rarely are.
+            // A new key brings a ticket for any key. The tickets of the few contended keys rarely fit the next size.
             if world.has_front_tickets {
                 world.add_other_key(NEIGHBOR);
                 let words: [&[u8]; 5] = [b"SET", NEIGHBOR.as_bytes(), &value, b"PX", b"1"];

@@ -336,7 +336,11 @@ fn check_saves(saves: Saves, faults: Faults, events: &[&str]) -> Outcome {
 
 #[test]
 fn saves_never_fail_in_a_full_cache() {
-    check_saves(Saves::Healthy, Faults::Within, &["read in an outage"]);
+    check_saves(
+        Saves::Healthy,
+        Faults::Within,
+        &["read in an outage", "ticket", "bucket ticket"],
+    );
 }
 
 #[test]

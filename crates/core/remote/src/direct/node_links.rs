@@ -193,9 +193,9 @@ impl NodeLinks {
         Ok(())
     }
 
-    /// Returns the claim for a write of `size` bytes, unless it should neither use nor request a ticket.
-    pub fn claim_ticket(&self, bucket: &str, size: u64) -> Option<TicketClaim> {
-        self.direct.claim_ticket(bucket, size)
+    /// Returns the claim for a write of `size` bytes to `key`, unless it should neither use nor request a ticket.
+    pub fn claim_ticket(&self, bucket: &str, key: &[u8], size: u64) -> Option<TicketClaim> {
+        self.direct.claim_ticket(bucket, key, size)
     }
 
     /// Sends `size` bytes as the units of `ticket`, and awaits `committing` as soon as they are written.

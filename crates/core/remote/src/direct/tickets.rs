@@ -2,6 +2,7 @@
 
 use std::{
     collections::VecDeque,
+    hash::{DefaultHasher, Hasher},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -52,30 +53,68 @@ struct State {
 #[derive(Debug)]
 struct Held {
     ticket: Ticket,
-    bucket: String,
+    scope: Scope,
     received: Instant,
+}
+
+impl Held {
+    fn fits(&self, bucket: &str, key_hash: u64, size: u64) -> bool {
+        self.ticket.sizes.contains(&size)
+            && (!self.ticket.is_in_place || self.scope.key_hash == key_hash)
+            && self.scope.bucket == bucket
+    }
+}
+
+/// The write that has brought a ticket.
+#[derive(Debug)]
+struct Scope {
+    bucket: String,
+    /// A collision only costs an overwrite another round trip.
+    key_hash: u64,
+}
+
+fn hash(key: &[u8]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    hasher.write(key);
+    hasher.finish()
 }
 
 /// The part that tickets have in one write: it may use one, and asks for the next.
 #[derive(Debug, Default)]
 pub struct TicketClaim {
-    /// The client that keeps the next ticket and the bucket that it is for, unless it is passed on.
-    keeper: Option<(Arc<Tickets>, String)>,
+    /// The client that keeps the next ticket and the writes that it is for, unless it is passed on.
+    keeper: Option<(Arc<Tickets>, Scope)>,
     size: u64,
     ticket: Option<Ticket>,
     next: Mutex<Option<Ticket>>,
     is_settled: AtomicBool,
+    is_safe: AtomicBool,
 }
 
 impl Tickets {
-    /// Returns the claim for a write of `size` bytes, unless it should neither use nor request a ticket.
+    /// Returns whether a claim would probably have a ticket.
+    pub(super) fn has(&self, bucket: &str, key: &[u8], size: u64) -> bool {
+        let key_hash = hash(key);
+        let oldest = clock::now().checked_sub(MAX_AGE);
+        let tickets = self.0.lock();
+        let mut fresh = tickets
+            .held
+            .iter()
+            .rev()
+            .take_while(|held| Some(held.received) > oldest);
+        fresh.any(|held| held.fits(bucket, key_hash, size))
+    }
+
+    /// Returns the claim for a write of `size` bytes to `key`, unless it should neither use nor request a ticket.
     /// A ticket is used only for the `bucket` that has brought it, because not every bucket takes them.
     pub(super) fn claim(
         self: &Arc<Self>,
         bucket: &str,
+        key: &[u8],
         size: u64,
         is_usable: impl Fn(&Opened) -> bool,
     ) -> Option<TicketClaim> {
+        let key_hash = hash(key);
         let now = clock::now();
         let mut tickets = self.0.lock();
         if !(1..=ticket::MAX_BYTES).contains(&size)
@@ -86,10 +125,14 @@ impl Tickets {
         }
         let held = &mut tickets.held;
         held.drain(..held.partition_point(|held| now >= held.received + MAX_AGE));
+        let in_place = held
+            .iter()
+            .rposition(|held| held.ticket.is_in_place && held.fits(bucket, key_hash, size));
         // Newest first, so that a surplus grows old and makes room for other sizes.
-        let mut fitting = (0..held.len())
+        let others = (0..held.len())
             .rev()
-            .filter(|at| held[*at].ticket.sizes.contains(&size) && held[*at].bucket == bucket);
+            .filter(|at| !held[*at].ticket.is_in_place && held[*at].fits(bucket, key_hash, size));
+        let mut fitting = in_place.into_iter().chain(others);
         let usable = fitting
             .by_ref()
             .take(MAX_CHECKED)
@@ -107,11 +150,18 @@ impl Tickets {
         tickets.claimed += 1;
         tickets.claimed_bytes += size;
         Some(TicketClaim {
-            keeper: Some((self.clone(), bucket.to_owned())),
+            keeper: Some((
+                self.clone(),
+                Scope {
+                    bucket: bucket.to_owned(),
+                    key_hash,
+                },
+            )),
             size,
             ticket,
             next: Mutex::default(),
             is_settled: false.into(),
+            is_safe: false.into(),
         })
     }
 }
@@ -128,6 +178,15 @@ impl TicketClaim {
         self.is_settled.store(true, Relaxed);
     }
 
+    /// Records that the write is in a backlog, and may be acknowledged.
+    pub(crate) fn mark_safe(&self) {
+        self.is_safe.store(true, Relaxed);
+    }
+
+    pub(crate) fn is_safe(&self) -> bool {
+        self.is_safe.load(Relaxed)
+    }
+
     /// Takes the next ticket, to pass it on.
     pub fn take_next(&self) -> Option<Ticket> {
         self.next.lock().take()
@@ -136,7 +195,7 @@ impl TicketClaim {
 
 impl Drop for TicketClaim {
     fn drop(&mut self) {
-        let Some((keeper, bucket)) = self.keeper.take() else {
+        let Some((keeper, scope)) = self.keeper.take() else {
             return;
         };
         let mut tickets = keeper.0.lock();
@@ -145,7 +204,7 @@ impl Drop for TicketClaim {
         tickets.claimed_bytes -= self.size;
         tickets.held.extend(self.take_next().map(|ticket| Held {
             ticket,
-            bucket,
+            scope,
             received: now,
         }));
         // Whatever has spoiled one ticket has probably spoiled the others.
@@ -180,13 +239,14 @@ mod tests {
                 reserved: size,
                 reference: None,
             },
+            is_in_place: false,
         }
     }
 
     /// Runs as many concurrent writes of `size` bytes as get a claim. Returns their number, and the number
     /// of those with a ticket.
     fn write_batch(tickets: &Arc<Tickets>, size: u64) -> (usize, usize) {
-        let claims = iter::from_fn(|| tickets.claim("", size, |_| true));
+        let claims = iter::from_fn(|| tickets.claim("", b"key", size, |_| true));
         let claims = Vec::from_iter(claims.take(2 * MAX_TICKETS));
         for claim in &claims {
             claim.settle(Some(ticket(size)));
@@ -217,11 +277,28 @@ mod tests {
     }
 
     #[test]
+    fn ticket_in_place_is_kept_for_its_key_which_prefers_it() {
+        let tickets = Arc::<Tickets>::default();
+        let claim = |key: &[u8]| tickets.claim("", key, 1, |_| true).unwrap();
+        let in_place = Ticket {
+            is_in_place: true,
+            ..ticket(1)
+        };
+        claim(b"frequent").settle(Some(in_place.clone()));
+        assert!(tickets.has("", b"frequent", 1) && !tickets.has("", b"other", 1));
+        let other = claim(b"other");
+        assert_eq!(other.ticket(), None);
+        other.settle(Some(ticket(1)));
+        drop(other);
+        assert_eq!(claim(b"frequent").ticket(), Some(&in_place));
+    }
+
+    #[test]
     fn client_without_links_checks_few_tickets_and_requests_no_more() {
         let tickets = Arc::default();
         write_batch(&tickets, 1 << 20);
         let checked = Cell::new(0);
-        let claim = tickets.claim("", 1 << 20, |_| {
+        let claim = tickets.claim("", b"key", 1 << 20, |_| {
             checked.set(checked.get() + 1);
             false
         });

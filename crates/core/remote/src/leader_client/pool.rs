@@ -25,7 +25,7 @@ use crate::{
     batch,
     connection::Owner,
     control::Repeat,
-    direct::{Direct, Routed, tickets::TicketClaim},
+    direct::{Direct, Routed},
     error_reply::{document, leader_too_old},
     pool_status::propose,
     relay::Relayed,
@@ -67,40 +67,6 @@ impl LeaderClient {
         self.0.writes.lock().remove(&write)?.owner
     }
 
-    /// Returns whether this client's values in memory may use [tickets](infinicache_wire::ticket).
-    pub fn may_use_tickets(&self) -> bool {
-        !self.is_hidden()
-            && self.1.part_of.is_none()
-            && self.direct().is_some()
-            && self.has(Capability::Tickets)
-    }
-
-    /// Returns a client for one write of `size` bytes, which may use a [ticket](infinicache_wire::ticket).
-    /// After [`Error::NoWrite`], the caller must be able to send the value again.
-    #[must_use]
-    pub fn for_value_in_memory(&self, size: u64) -> Self {
-        // A write with a ticket keeps its buffers until its commit, which waits for the rest of its batch.
-        let has_memory = !batch::is_in_batch() || self.0.budget.spare() as u64 >= size;
-        // Without a connection, the leader may be gone, and only opening the write can wait for the next
-        // one without leaving its outcome in doubt.
-        let may_claim = has_memory && self.may_use_tickets() && self.control().is_connected();
-        let claim = self
-            .direct()
-            .filter(|_| may_claim)
-            .and_then(|direct| direct.claim_ticket("", size));
-        let mut client = self.clone();
-        client.1.tickets = claim.map(Arc::new);
-        client
-    }
-
-    /// Returns a client for one write, whose commit leaves the next ticket in `claim`.
-    #[must_use]
-    pub fn passing_ticket_to(&self, claim: Arc<TicketClaim>) -> Self {
-        let mut client = self.clone();
-        client.1.tickets = Some(claim);
-        client
-    }
-
     /// Returns a client for the write that the leader has opened on the connection `owner`. The caller
     /// must start its upload.
     pub(crate) fn for_opened(&self, opened: Opened, owner: Owner) -> Self {
@@ -110,10 +76,6 @@ impl LeaderClient {
         let mut client = self.clone();
         client.1.opened = Some(Arc::new(opened));
         client
-    }
-
-    fn ticket(&self) -> Option<&Ticket> {
-        self.1.tickets.as_ref()?.ticket()
     }
 
     /// Opens a write. This runs to completion even if the caller is canceled, so that it is not left open.
@@ -218,7 +180,11 @@ impl LeaderClient {
                 reply => break reply?,
             }
         };
-        let Committed { reply, ticket } = document(reply)?;
+        let Committed {
+            reply,
+            ticket,
+            is_safe,
+        } = document(reply)?;
         if let CommitReply::Stored { version } = reply {
             self.observe(version);
         }
@@ -226,6 +192,9 @@ impl LeaderClient {
             && !matches!(reply, CommitReply::Incomplete { .. })
         {
             claim.settle(ticket.map(|ticket| *ticket));
+            if is_safe {
+                claim.mark_safe();
+            }
         }
         Ok((reply, owner))
     }

@@ -4,17 +4,16 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use infinicache_engine::{Error, Pool, WriteOptions};
-use infinicache_host::boxed;
+
 use infinicache_objects::{Database, ReserveMode, Role};
 use infinicache_wire::{
     Attributes, MemberId, Version, WriteId,
-    control::{CommitReply, Opened, Placed, PoolStatus, TicketOptions},
-    ticket::{Committed, Ticket, TicketId},
+    control::{CommitReply, Opened, Placed, PoolStatus},
     token::Permission,
     write_back::{BacklogReply, BacklogRequest},
 };
 
-use super::{Keyspace, SetOutcome, Upload, connection_resources::ConnectionResources};
+use super::{Keyspace, connection_resources::ConnectionResources};
 
 /// Space is reserved ahead, because asking for more costs a smart client a round trip.
 pub(super) const RESERVE_MODE: ReserveMode = ReserveMode::Ahead(16 << 20);
@@ -155,67 +154,6 @@ impl Keyspace {
             .set_attributes(write, size, attributes.or(label.as_ref()))
             .await?;
         Ok(self.objects.commit(write, size, options).await?.into())
-    }
-
-    /// Like [`Self::commit_write`], but first opens the write of a ticket, and issues the next one.
-    #[boxed]
-    pub async fn commit_with_tickets(
-        &self,
-        owned: &mut ConnectionResources,
-        write: WriteId,
-        size: u64,
-        options: &WriteOptions,
-        attributes: Option<&Attributes>,
-        tickets: TicketOptions,
-    ) -> Result<Committed, Error> {
-        if let Some((secret, key)) = &tickets.redeems {
-            let key = Bytes::copy_from_slice(&self.keys.encode(key));
-            let id = TicketId {
-                write,
-                secret: *secret,
-            };
-            self.objects.redeem_ticket(id, key, size).await?;
-            owned.add_write(write);
-        }
-        let open = tickets
-            .wants_next
-            .then(|| self.objects.find_write(write))
-            .flatten();
-        let key = open.map(|open| open.object_key().bytes.to_vec());
-        // A client that overwrites will probably do so again. Only `IC.OPEN` knows the key, and so can choose
-        // the members of the old value, which spares them an exchange for its delete.
-        let key = key.filter(|key| self.objects.peek(key).is_none());
-        let reply = self.commit_write(write, size, options, attributes).await;
-        // A gateway cannot abort it, because it does not know whether its client's ticket was genuine.
-        if reply.is_err() && tickets.redeems.is_some() {
-            self.objects.abort(write);
-        }
-        let reply = reply?;
-        let key = key.filter(|_| !matches!(reply, CommitReply::Incomplete { .. }));
-        let ticket = key.and_then(|key| self.objects.issue_ticket(&key, size));
-        Ok(Committed {
-            reply,
-            ticket: ticket.map(Box::new),
-        })
-    }
-
-    /// Returns a ticket for a value like that of `size` bytes for `key`. As after a commit, a client that
-    /// overwrites gets none.
-    pub fn issue_ticket(&self, key: &[u8], size: u64) -> Option<Ticket> {
-        let key = self.keys.encode(key);
-        if self.objects.peek(&key).is_some() {
-            return None;
-        }
-        self.objects.issue_ticket(&key, size)
-    }
-
-    /// Like [`Self::commit`], for an upload that may be that of a front's ticket.
-    pub async fn commit_received(
-        &self,
-        upload: Upload,
-        options: &WriteOptions,
-    ) -> Result<SetOutcome, Error> {
-        self.objects.commit_received(upload, options).await
     }
 
     /// Deletes `key` if it has `version`, and returns whether it did.

@@ -183,7 +183,7 @@ impl Writes {
     }
 
     /// Returns the code and members of the current value of `key`, if a new value can reuse them.
-    fn current_placement(
+    pub(super) fn current_placement(
         &self,
         key: &[u8],
         size: Option<u64>,

@@ -1,12 +1,12 @@
 //! Issues [tickets](infinicache_wire::ticket), and opens their writes.
 
-use std::{convert::Infallible, sync::Arc};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use infinicache_engine::{CommitOutcome, Error, Pool, Upload, WriteOptions};
 use infinicache_erasure::Code;
 use infinicache_host::{boxed, clock, random};
-use infinicache_keys::database::Database;
+use infinicache_keys::{database::Database, role::Role};
 use infinicache_wire::{
     ChunkId, MemberId, NodeClass, WriteId,
     control::Opened,
@@ -40,16 +40,71 @@ impl Drop for SentUnits<'_> {
     }
 }
 
+/// The choice of a ticket's members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TicketPlacement {
+    /// As for a new key.
+    Fresh,
+    /// Those of the key's value, if they still suit it.
+    InPlace,
+}
+
 impl Objects {
+    /// Returns the placement of the ticket that a write of the stored `key` brings, if it brings one. This must
+    /// precede the write's commit. A front has yet to open its `write`, and checks the members itself.
+    pub fn next_ticket_placement(
+        &self,
+        key: &[u8],
+        write: Option<WriteId>,
+    ) -> Option<TicketPlacement> {
+        let metadata = &self.shared.metadata;
+        let Some(replaced) = metadata.catalog.peek(key) else {
+            return Some(TicketPlacement::Fresh);
+        };
+        // The counter of a version is the time of its commit in microseconds.
+        let age_ms = metadata
+            .now_ms()
+            .saturating_sub(replaced.version().counter / 1000);
+        let is_frequent = Duration::from_millis(age_ms) < ticket::LIFETIME;
+        // Otherwise two writers with different members would move the value back and forth for ever.
+        let stays = |write| {
+            let open = self.shared.writes.open.get(write);
+            open.is_some_and(|open| {
+                let members = &open.state().members;
+                members
+                    .iter()
+                    .map(|member| Some(member.id))
+                    .eq(replaced.members())
+            })
+        };
+        (is_frequent && write.is_none_or(stays)).then_some(TicketPlacement::InPlace)
+    }
+
     /// Returns a ticket for a value like that of `size` bytes under the stored `key`. There is none if
     /// its placement would have to wait or to wake a node, or would lack parity.
-    pub fn issue_ticket(&self, key: &[u8], size: u64) -> Option<Ticket> {
+    pub fn issue_ticket(
+        &self,
+        key: &[u8],
+        size: u64,
+        placement: TicketPlacement,
+    ) -> Option<Ticket> {
         let writes = &self.shared.writes;
         let code = self.code_for_ticket(key, size)?;
         let object_key = self.classify(key);
-        let members = writes
-            .placement
-            .place_on_awake(code, self.must_survive(object_key))?;
+        let current = match placement {
+            TicketPlacement::Fresh => None,
+            TicketPlacement::InPlace => {
+                writes.current_placement(key, Some(size), NodeClass::Memory)
+            }
+        };
+        let current = current.filter(|(current_code, _)| *current_code == code);
+        let is_in_place = current.is_some();
+        let members = match current {
+            Some((_, members)) => members.iter().map(|member| member.id).collect(),
+            None => writes
+                .placement
+                .place_on_awake(code, self.must_survive(object_key))?,
+        };
         let unit_min = self.shared.metadata.policies.unit_min().get();
         let data = code.data() as u64;
         let is_widest = self
@@ -80,10 +135,12 @@ impl Objects {
                 reserved: ticket::MAX_BYTES,
                 reference: None,
             },
+            is_in_place,
         })
     }
 
-    /// Opens the write of a ticket as a value of `size` bytes for the stored `key`, and reserves its space.
+    /// Opens the write of a ticket as `size` bytes for the stored `key`, and reserves its space. The key is that of a
+    /// value, or of the extent of a write that can go to its origin instead.
     ///
     /// # Errors
     ///
@@ -98,10 +155,14 @@ impl Objects {
             write: id.write,
             members,
         };
-        self.check_writable(&key)
-            .and(self.check_length(size))
-            .map_err(|_| Error::NoWrite)?;
         let object_key = self.classify(&key);
+        let mode = if object_key.role == Role::Extent {
+            ReserveMode::Sparing
+        } else {
+            self.check_writable(&key).map_err(|_| Error::NoWrite)?;
+            ReserveMode::Whole
+        };
+        self.check_length(size).map_err(|_| Error::NoWrite)?;
         let admitted = writes
             .admit(object_key, NodeClass::Memory, Some(size))
             .await;
@@ -128,7 +189,7 @@ impl Objects {
         write.set_admission(admitted);
         // From here on, an abort frees them.
         units.members.clear();
-        let opening = writes.open_write(write.with_reserve_mode(ReserveMode::Whole));
+        let opening = writes.open_write(write.with_reserve_mode(mode));
         opening.await.map(drop).map_err(|_| Error::NoWrite)
     }
 
@@ -164,6 +225,13 @@ impl Objects {
         Err(Error::NoWrite)
     }
 
+    /// Frees the units of a ticket that its client has presented in vain.
+    pub fn refuse_ticket(&self, id: TicketId) {
+        if self.shared.writes.tickets.id_of(id.write) == Some(id) {
+            self.cancel_ticket(id.write);
+        }
+    }
+
     /// Frees the units of a ticket that its client will not redeem.
     pub fn cancel_ticket(&self, write: WriteId) {
         let writes = &self.shared.writes;
@@ -180,10 +248,11 @@ impl Objects {
     fn code_for_ticket(&self, key: &[u8], size: u64) -> Option<Code> {
         let object_key = self.classify(key);
         let policies = &self.shared.metadata.policies;
-        let is_special = object_key.role.is_internal()
+        let is_value_or_extent = object_key.role == Role::Extent
+            || !object_key.role.is_internal() && !policies.has_origin(key);
+        let is_special = !is_value_or_extent
             || Database::of(key).is_hidden()
             || policies.overrides_placement(key)
-            || policies.has_origin(key)
             || self.shared.writes.placement.has_classes();
         if is_special || !(1..=ticket::MAX_BYTES).contains(&size) {
             return None;

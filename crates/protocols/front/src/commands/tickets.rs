@@ -27,7 +27,7 @@ use tokio::{io::AsyncWrite, sync::oneshot};
 use super::{Commands, ReadAhead, Unconfirmed, Upstream, lock};
 use crate::{argument::Arguments, error::Interruption, write::TicketUpload};
 
-/// A session whose last writes had no ticket probably overwrites keys, and would be given none. After
+/// A session whose last writes had no ticket probably overwrites old values, and would be given none. After
 /// this many such writes, it asks with only one write in [`REQUEST_INTERVAL`].
 const EAGER_REQUESTS: u64 = 4;
 const REQUEST_INTERVAL: u64 = 16;
@@ -56,7 +56,7 @@ impl<R: Input, W: Output> Commands<'_, R, W> {
         }
         let length = usize::try_from(size).ok()?;
         let memory = proxy.budget().reserve_spare(length)?;
-        let claim = Arc::new(proxy.claim_front_ticket(size)?);
+        let claim = Arc::new(proxy.claim_front_ticket(key, size)?);
         let has_ticket = claim.ticket().is_some();
         self.ticket_misses = if has_ticket {
             0
@@ -176,7 +176,11 @@ async fn renew(
     claim: Arc<TicketClaim>,
     has_failed: oneshot::Receiver<()>,
 ) {
-    let next = proxy.request_ticket(key, size).await;
+    let mut next = proxy.request_ticket(key, size).await;
+    // A write on other members moves the value away from those of the next ticket.
+    if let Some(used) = claim.ticket() {
+        next = next.filter(|next| !next.is_in_place || next.opened.members == used.opened.members);
+    }
     if has_failed.await.is_err() {
         claim.settle(next);
     }

@@ -135,6 +135,12 @@ impl Destination {
         Ok(destination)
     }
 
+    /// Like [`Self::admit`], for a body that has been read.
+    pub(crate) async fn admit_received(self, call: &Call, size: u64) -> Result<Self> {
+        self.reserve(call, size, Purpose::Object, Sender::Listening)
+            .await
+    }
+
     /// Returns the origin instead of the backlog if that may refuse `metadata`. The admission of a copy has not seen it,
     /// because it is the source's.
     pub(crate) fn for_metadata(self, call: &Call, metadata: &Metadata) -> Self {

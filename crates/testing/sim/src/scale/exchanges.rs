@@ -14,7 +14,10 @@ use redis_protocol::resp2::types::BytesFrame;
 use tokio::time::sleep;
 
 use self::{
-    Operation::{Get, GetMany, ListAndGet, Overwrite, Put, PutMany, StatMany},
+    Operation::{
+        Get, GetMany, ListAndGet, Overwrite, Put, PutMany, Rewrite, StatMany, WriteBack,
+        WriteBackMany,
+    },
     Server::{Front, Leader},
     Via::{Direct, Library, Redis, S3},
 };
@@ -79,7 +82,7 @@ const EXPECTED: &[(Via, Operation, usize, Counts)] = &[
     (S3(Leader), Overwrite, 1024, [2, 2, 1, 24]),
     (S3(Leader), Get, 1024, [2, 1, 1, 10]),
     (S3(Front), Put, 1, [2, 1, 2, 9]),
-    (S3(Front), Overwrite, 1, [3, 1, 3, 12]),
+    (S3(Front), Overwrite, 1, [3, 1, 2, 12]),
     (S3(Front), Get, 1, [2, 1, 1, 2]),
     (S3(Front), Put, 100, [2, 1, 2, 18]),
     (S3(Front), Overwrite, 100, [3, 1, 4, 27]),
@@ -97,6 +100,15 @@ const EXPECTED: &[(Via, Operation, usize, Counts)] = &[
     (Direct(Front), PutMany, 50, [2, 1, 2, 140]),
     (Direct(Front), GetMany, 50, [2, 1, 1, 64]),
     (Direct(Front), StatMany, 50, [1, 1, 0, 0]),
+    (Redis(Front), Rewrite, 100, [2, 2, 2, 18]),
+    (Library, Rewrite, 1, [2, 1, 2, 9]),
+    (Library, Rewrite, 1024, [2, 1, 2, 36]),
+    (S3(Front), Rewrite, 100, [2, 1, 2, 18]),
+    (Direct(Front), Rewrite, 1024, [2, 1, 2, 36]),
+    (S3(Leader), WriteBack, 100, [3, 1, 4, 28]),
+    (S3(Front), WriteBack, 100, [3, 1, 4, 28]),
+    (Direct(Front), WriteBack, 1024, [3, 1, 4, 52]),
+    (Direct(Front), WriteBackMany, 50, [4, 1, 5, 190]),
 ];
 
 /// The keys of a batch, and of a listing.
@@ -136,6 +148,11 @@ enum Via {
 enum Operation {
     Put,
     Overwrite,
+    /// An overwrite of a key that the client has just overwritten several times.
+    Rewrite,
+    /// A put in a write-back bucket.
+    WriteBack,
+    WriteBackMany,
     Get,
     /// A pipeline of `SET`, or `put_many`.
     PutMany,
@@ -153,7 +170,7 @@ enum Connection {
 }
 
 impl Connection {
-    async fn open(via: Via, leader: IpAddr) -> Self {
+    async fn open(via: Via, leader: IpAddr, bucket: &str) -> Self {
         let address = |server, port| match server {
             Leader => SocketAddr::new(leader, port),
             Front => SocketAddr::new(Role::Client.address(0), port),
@@ -173,7 +190,7 @@ impl Connection {
                     .direct(matches!(via, Direct(_)))
                     .only_given_addresses();
                 let client = options.build([format!("http://{}", address(server, world::S3))]);
-                Self::Bucket(client.unwrap().bucket("cache"))
+                Self::Bucket(client.unwrap().bucket(bucket))
             }
         }
     }
@@ -270,16 +287,22 @@ async fn measure(
     value: &Bytes,
 ) -> Counts {
     let count = match operation {
-        Put | Overwrite | Get => 1,
-        PutMany | GetMany | StatMany => BATCH_KEYS,
+        Put | Overwrite | Rewrite | WriteBack | Get => 1,
+        PutMany | WriteBackMany | GetMany | StatMany => BATCH_KEYS,
         ListAndGet => LISTED_KEYS,
     };
     let keys = Vec::from_iter((0..count).map(|number| format!("{prefix}{number:02}")));
     match operation {
-        Put | PutMany => {}
+        Put | PutMany | WriteBack | WriteBackMany => {}
         Overwrite => connection.write(&keys, value).await,
+        Rewrite => {
+            for _ in 0..3 {
+                connection.write(&keys, value).await;
+                sleep(SETTLE_TIME).await;
+            }
+        }
         Get | GetMany | StatMany | ListAndGet => {
-            Connection::open(Redis(Leader), leader)
+            Connection::open(Redis(Leader), leader, "cache")
                 .await
                 .write(&keys, value)
                 .await;
@@ -290,7 +313,9 @@ async fn measure(
 
     let began = clock::now();
     match (operation, connection) {
-        (Put | Overwrite | PutMany, connection) => connection.write(&keys, value).await,
+        (Put | Overwrite | Rewrite | PutMany | WriteBack | WriteBackMany, connection) => {
+            connection.write(&keys, value).await
+        }
         (Get | GetMany, connection) => {
             let values = connection.read(&keys).await;
             assert!(values == vec![value.clone(); count], "wrong values");
@@ -334,7 +359,11 @@ async fn measure_all(cluster: Tapped) -> Vec<Counts> {
     let leader = cluster.leader().await.address();
     let mut measured = Vec::new();
     for (row, &(via, operation, kib, _)) in EXPECTED.iter().enumerate() {
-        let mut connection = Connection::open(via, leader).await;
+        let bucket = match operation {
+            WriteBack | WriteBackMany => "back",
+            _ => "cache",
+        };
+        let mut connection = Connection::open(via, leader, bucket).await;
         if !matches!(via, Redis(Leader) | S3(Leader)) {
             // This value visits every node, and so opens all links.
             connection

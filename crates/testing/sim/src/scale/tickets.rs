@@ -1,6 +1,7 @@
 //! Tests what becomes of [tickets](infinicache_wire::ticket) that are wrong, unsuitable, late or abandoned.
 
 mod front;
+mod write_back;
 
 use std::{io::Write as _, net::SocketAddr, time::Duration};
 
@@ -13,7 +14,7 @@ use infinicache_socket::simulation::{
 use infinicache_wire::{
     control::{CommitReply, Located, Opened},
     frame::Kind,
-    ticket::{Committed, Ticket, TicketId},
+    ticket::{self, Committed, Ticket, TicketId},
 };
 use redis_protocol::resp2::types::BytesFrame;
 use tempfile::NamedTempFile;
@@ -145,13 +146,57 @@ fn ticket_needs_its_secret_and_works_once() {
 }
 
 #[test]
-fn overwrite_brings_no_ticket() {
+fn overwrite_on_other_members_brings_no_ticket() {
     Tapped::run("", |cluster| async move {
         let (client, ticket) = client_with_ticket(&cluster, leader_port(&cluster).await).await;
         client.put("wide", value()).await.unwrap();
         let writes = cluster.take_writes();
         assert!(!writes.iter().any(|write| write.mentions("\"ticket\":")));
         assert_eq!(stored(&cluster, "wide").await.write, ticket.opened.write);
+    });
+}
+
+/// Overwrites `key`, and returns whether that has needed `IC.OPEN`, and whether it has brought a ticket.
+async fn overwrite(cluster: &Tapped, client: &Client, key: &str) -> [bool; 2] {
+    sleep(SETTLE_TIME).await;
+    cluster.take_writes();
+    client.put(key, value()).await.unwrap();
+    let writes = cluster.take_writes();
+    ["IC.OPEN", "\"ticket\":"].map(|text| writes.iter().any(|write| write.mentions(text)))
+}
+
+#[test]
+fn frequent_overwrites_get_tickets_in_place_and_rare_ones_none() {
+    Tapped::run("", |cluster| async move {
+        let (client, _) = client_with_ticket(&cluster, leader_port(&cluster).await).await;
+        client.put("key", value()).await.unwrap();
+        // The ticket of the new key has other members.
+        assert_eq!(overwrite(&cluster, &client, "key").await, [false, false]);
+        let members = stored(&cluster, "key").await.members;
+        assert_eq!(overwrite(&cluster, &client, "key").await, [true, true]);
+        assert_eq!(overwrite(&cluster, &client, "key").await, [false, true]);
+        assert_eq!(stored(&cluster, "key").await.members, members);
+
+        sleep(ticket::LIFETIME).await;
+        assert_eq!(overwrite(&cluster, &client, "key").await, [true, false]);
+    });
+}
+
+#[test]
+fn two_writers_of_one_key_agree_on_its_members() {
+    Tapped::run("", |cluster| async move {
+        let leader = leader_port(&cluster).await;
+        let (first, _) = client_with_ticket(&cluster, leader).await;
+        let (second, _) = client_with_ticket(&cluster, leader).await;
+        let mut placements = Vec::new();
+        // Some of these get new members, so that the key can reach nodes that have joined.
+        for client in [&first, &second].repeat(70) {
+            client.put("key", value()).await.unwrap();
+            placements.push(stored(&cluster, "key").await.members);
+        }
+        let moves = placements.windows(2).filter(|pair| pair[0] != pair[1]);
+        let moves = moves.count();
+        assert!((3..=10).contains(&moves), "{moves} moves");
     });
 }
 

@@ -48,8 +48,11 @@ async fn front_with_ticket(cluster: &Tapped) -> (Redis, Ticket) {
 }
 
 #[test]
-fn set_uses_a_ticket_and_brings_the_next_unless_it_overwrites() {
+fn set_uses_a_ticket_and_brings_the_next_unless_it_overwrites_an_old_value() {
     Tapped::run("", |cluster| async move {
+        let mut leader = Redis::connect(leader_port(&cluster).await).await.unwrap();
+        set(&mut leader, "old").await;
+        sleep(ticket::LIFETIME).await;
         let (mut redis, ticket) = front_with_ticket(&cluster).await;
         set(&mut redis, "key").await;
         sleep(SETTLE_TIME).await;
@@ -58,10 +61,10 @@ fn set_uses_a_ticket_and_brings_the_next_unless_it_overwrites() {
         assert_eq!(stored(&cluster, "key").await.write, ticket.opened.write);
 
         let next = tickets_in(&writes).pop().expect("the next ticket");
-        set(&mut redis, "wide").await;
+        set(&mut redis, "old").await;
         sleep(SETTLE_TIME).await;
         assert_eq!(tickets_in(&cluster.take_writes()), []);
-        assert_eq!(stored(&cluster, "wide").await.write, next.opened.write);
+        assert_eq!(stored(&cluster, "old").await.write, next.opened.write);
     });
 }
 
