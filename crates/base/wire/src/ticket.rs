@@ -19,7 +19,7 @@
 //! [`LIFETIME`]. That key will probably be overwritten again, and gets a ticket [in place](Ticket::is_in_place).
 //!
 //! In a [write-back](crate::write_back) bucket, the commit also reserves the room in the backlog. It replies
-//! `NOWRITE` instead of waiting for room.
+//! `NOWRITE` instead of waiting for room, and also if a node is nearly full or lacks a unit.
 //!
 //! A front gets its tickets from `IC.TICKET`, and presents one as the [reference](crate::write_reference)
 //! in a `SET`. That needs no secret, because a front may refer to any write.

@@ -339,7 +339,7 @@ fn saves_never_fail_in_a_full_cache() {
     check_saves(
         Saves::Healthy,
         Faults::Within,
-        &["read in an outage", "ticket", "bucket ticket"],
+        &["read in an outage", "ticket"],
     );
 }
 

@@ -62,6 +62,12 @@ impl Keyspace {
             self.objects.abort(write);
         }
         let reply = match reply {
+            // An extent has no effect without its entry. With a reservation, the next attempt can wait for space
+            // or go to the origin.
+            Ok(CommitReply::Incomplete { .. }) if is_unflushed && tickets.redeems.is_some() => {
+                self.objects.abort(write);
+                return Err(Error::NoWrite);
+            }
             // A new leader could recover the entry, so its writer must not take it for unsent.
             Err(Error::NoWrite) if is_unflushed && tickets.wants_next => {
                 let text = "the write did not reach the backlog: the outcome is unknown";

@@ -21,6 +21,10 @@ use crate::{
     object::ObjectRef,
 };
 
+/// How many chunks like its own the members of an extent's ticket must have room for. A ticket's units arrive before
+/// their reservation, and must not take the room of a save that has one. The slack of a full node of 1 GiB suffices.
+const SPARE_CHUNKS: u64 = 16;
+
 /// The units that a client may have sent for a ticket. Dropping this frees them.
 struct SentUnits<'a> {
     reclaimer: &'a Arc<GcQueue>,
@@ -105,6 +109,9 @@ impl Objects {
                 .placement
                 .place_on_awake(code, self.must_survive(object_key))?,
         };
+        if !self.has_room_for_ticket(object_key.role, &members, code, size) {
+            return None;
+        }
         let unit_min = self.shared.metadata.policies.unit_min().get();
         let data = code.data() as u64;
         let is_widest = self
@@ -166,7 +173,9 @@ impl Objects {
         let admitted = writes
             .admit(object_key, NodeClass::Memory, Some(size))
             .await;
-        if self.code_for_ticket(&key, size) != Some(code) {
+        if self.code_for_ticket(&key, size) != Some(code)
+            || !self.has_room_for_ticket(object_key.role, &units.members, code, size)
+        {
             return Err(Error::NoWrite);
         }
         let members = writes.placement.accept(
@@ -242,6 +251,16 @@ impl Objects {
                 members,
             });
         }
+    }
+
+    /// Returns whether `members` can take the units of `size` bytes without a reservation.
+    fn has_room_for_ticket(&self, role: Role, members: &[MemberId], code: Code, size: u64) -> bool {
+        let needed = SPARE_CHUNKS * size.div_ceil(code.data() as u64);
+        let has_room = |id: &MemberId| {
+            let member = self.shared.nodes.members().get(*id);
+            member.is_some_and(|member| member.memory.used() + needed <= member.memory.capacity())
+        };
+        role != Role::Extent || members.iter().all(has_room)
     }
 
     /// Returns the code of a value, if nothing but its size decides where it goes.

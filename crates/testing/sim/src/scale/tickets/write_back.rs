@@ -104,6 +104,24 @@ fn put_without_room_is_sent_again_and_waits_for_the_flush() {
 }
 
 #[test]
+fn put_whose_units_are_missing_is_sent_again_with_a_reservation() {
+    Tapped::run("", |cluster| async move {
+        bring_ticket(&cluster, front(), "back").await;
+        // A unit takes 270 ms, which is longer than the leader waits.
+        let flow = 1e5;
+        links::set_rates(Role::Client.address(0), Rates { flow, ..UNLIMITED });
+        put("back", "key").send(front()).await.unwrap();
+        links::set_rates(Role::Client.address(0), UNLIMITED);
+        let writes = cluster.take_writes();
+        assert_eq!(
+            [count(&writes, "-NOWRITE"), count(&writes, "IC.OPEN")],
+            [1, 1]
+        );
+        assert_readable(front(), "back", "key").await;
+    });
+}
+
+#[test]
 fn ticket_writes_no_plain_value_into_a_write_back_bucket() {
     Tapped::run("", |cluster| async move {
         let (client, _) = client_with_ticket(&cluster, leader_port(&cluster).await).await;
