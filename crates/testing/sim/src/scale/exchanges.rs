@@ -314,7 +314,7 @@ async fn measure(
     let began = clock::now();
     match (operation, connection) {
         (Put | Overwrite | Rewrite | PutMany | WriteBack | WriteBackMany, connection) => {
-            connection.write(&keys, value).await
+            connection.write(&keys, value).await;
         }
         (Get | GetMany, connection) => {
             let values = connection.read(&keys).await;
