@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::{Context, Result};
 use infinicache_platform::witness::{BacklogMark, Electorate, FileWitness, Record, Witness};
-use infinicache_wire::RunId;
+use infinicache_wire::{RunId, ViewId};
 
 use super::own_address::reachable;
 use crate::port::Port;
@@ -193,6 +193,7 @@ async fn create_witness() -> Result<PathBuf> {
         lease_ms: Duration::ZERO.as_millis() as u64,
         told_ms: 0,
         backlog: BacklogMark::Empty,
+        min_view: ViewId::default(),
     };
     let witness = FileWitness::new(file(&directory));
     let written = witness.compare_and_swap(None, record).await;

@@ -17,7 +17,8 @@
 //! Quorums and majorities count only the voters, which each view lists.
 //!
 //! With a witness, a change that no majority of the previous members has stored waits for the
-//! witness to [confirm](JointView::confirm) that they follow no other leader.
+//! witness to [confirm](JointView::confirm) that they follow no other leader. The witness then keeps
+//! later leaders from accepting an older view.
 
 use std::collections::{BTreeMap, BTreeSet};
 

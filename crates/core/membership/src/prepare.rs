@@ -13,6 +13,9 @@
 //! conditions 1 and 2 still do not hold, the leader trusts no member: the pool's contents are lost,
 //! and the loss is counted.
 //!
+//! Condition 1 does not cover a view that was committed without a majority, so the witness records that one. An
+//! instance that reports an older view counts as one without a view.
+//!
 //! A node that is in contact with another leader reports that instead of following this one. If
 //! such reports continue after any dead leader's lease would have expired, this leader aborts.
 //!
@@ -34,7 +37,7 @@ use std::{
 
 use infinicache_host::fail_point;
 use infinicache_wire::{
-    InstanceId, MembershipView,
+    InstanceId, MembershipView, ViewId,
     view::{PromiseInfo, ViewMember, voters},
 };
 
@@ -94,6 +97,7 @@ pub struct Prepare {
     timeouts: PrepareTimeouts,
     began: Instant,
     responders: Responders,
+    min_view: ViewId,
     is_closed: bool,
     other_leader: OtherLeader,
     /// The names of nodes that use an incompatible protocol.
@@ -110,6 +114,7 @@ impl Prepare {
             timeouts,
             began: now,
             responders: Responders::default(),
+            min_view: ViewId::default(),
             is_closed: false,
             other_leader: OtherLeader::new(timeouts.leader_lease),
             incompatible: BTreeSet::new(),
@@ -159,6 +164,11 @@ impl Prepare {
     pub fn set_expected(&mut self, names: usize, pods: Pods) {
         self.names = names;
         self.pods = pods;
+    }
+
+    /// Ignores the views before `min_view`, which the witness has confirmed in place of a majority.
+    pub fn set_min_view(&mut self, min_view: ViewId) {
+        self.min_view = min_view;
     }
 
     /// Returns whether `node` is known to have no pod, so that no instance of it can reply.
@@ -212,7 +222,7 @@ impl Prepare {
 
     /// Returns the latest reported view that may have been committed.
     pub fn view(&self) -> Option<MembershipView> {
-        self.responders.view()
+        self.responders.view(self.min_view)
     }
 
     /// Returns all instances that have replied.

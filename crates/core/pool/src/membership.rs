@@ -14,7 +14,7 @@ use infinicache_engine::NodeLink;
 use infinicache_host::{boxed, fail_point, stall_point, sync_point, task, watch};
 use infinicache_membership::readmission::{ReadmissionOutcome, TooManyRemoved};
 use infinicache_platform::witness::Electorate;
-use infinicache_wire::{InstanceId, MemberId, MembershipView as Document, Reply, Request};
+use infinicache_wire::{InstanceId, MemberId, MembershipView as Document, Reply, Request, ViewId};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time;
 use tracing::{debug, info, warn};
@@ -166,7 +166,7 @@ impl Membership {
 
     /// Returns the epoch of the view that this leader has inherited.
     pub(crate) fn inherited_epoch(&self) -> Option<u64> {
-        self.state().inherited_epoch
+        self.state().inherited.map(|view| view.epoch)
     }
 
     /// Discards the view, because the state that it was derived from is stale.
@@ -452,6 +452,11 @@ impl WitnessedMembership {
         let state = self.0.state();
         members.retain(|member| state.view.contains(member.instance) && !member.is_ready_to_exit());
         members.len() > state.parity
+    }
+
+    /// Returns whether this leader has recovered a view from before `min_view`.
+    pub(crate) fn has_inherited_before(&self, min_view: ViewId) -> bool {
+        self.0.state().inherited.is_some_and(|view| view < min_view)
     }
 
     /// Makes the record's task check whether a write is due.

@@ -102,6 +102,7 @@ impl SharedState {
             last: Mutex::default(),
             marks: Mutex::default(),
             memberless_predecessor: Mutex::default(),
+            min_view: Mutex::default(),
         }))
     }
 

@@ -86,6 +86,12 @@ pub(crate) async fn run(
         Some(record) => record.confirms_empty_pool().await,
         None => false,
     };
+    if let Some(record) = record
+        && let Some(prepare) = cache.features.nodes.prepare_phase().current().as_mut()
+        && !fail_point("min_view_of_witness")
+    {
+        prepare.set_min_view(record.min_view());
+    }
     let (recovered, losses) = if is_empty {
         Default::default()
     } else {

@@ -88,6 +88,7 @@ pub(crate) fn swarm(directed: Directed) -> Swarm {
         }
         Directed::DeadHost | Directed::NoQuorum => Swarm::directed((6, 4, 2), Size::Large),
         Directed::ManySilent => small((7, 3, 1)),
+        Directed::StaleHalf => small((2, 1, 1)),
         Directed::SilentClass => Swarm {
             disks: 5,
             ..small((7, 1, 1))
@@ -182,6 +183,7 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::UnheardSuccessor => replicas::unheard_successor(world).await,
         Directed::UnwitnessedMembers => replicas::unwitnessed_members(world).await,
         Directed::NeededMember => replicas::needed_member(world).await,
+        Directed::StaleHalf => replicas::stale_half(world).await,
         Directed::Handover => replicas::handover(world).await,
         Directed::UnheardLeader => replicas::unheard_leader(world).await,
         Directed::CutOffFollower => replicas::cut_off_follower(world).await,

@@ -408,6 +408,11 @@ pub const RULES: &[Rule] = &[
         "recovery waits longer for missing members if values cannot be recovered without them",
     ),
     rule(
+        "min_view_of_witness",
+        Directed::StaleHalf,
+        "recovery ignores the views before the last one that the witness confirmed in place of a majority",
+    ),
+    rule(
         "missing_blobs_withdrawn",
         Directed::FullStore,
         "a leader that finds the store's reserve released drops the values whose blobs are missing",

@@ -279,6 +279,8 @@ pub enum Directed {
     UnwitnessedMembers,
     /// For some seconds, a new leader cannot reach a member that is needed to recover a value.
     NeededMember,
+    /// One leader continues without one of two members, and the next at first reaches only that one.
+    StaleHalf,
     /// The leader gets SIGTERM.
     Handover,
     /// The leader reaches most members, but not the other proxy.
@@ -435,6 +437,7 @@ impl Directed {
         Self::UnheardSuccessor,
         Self::UnwitnessedMembers,
         Self::NeededMember,
+        Self::StaleHalf,
         Self::Handover,
         Self::UnheardLeader,
         Self::CutOffFollower,
@@ -546,6 +549,7 @@ impl Directed {
             | Self::UnheardSuccessor
             | Self::UnwitnessedMembers
             | Self::NeededMember
+            | Self::StaleHalf
             | Self::LostHost
             | Self::GrowthOnHosts
             | Self::SlowStart
@@ -594,6 +598,7 @@ impl Directed {
             | Self::UnheardSuccessor
             | Self::UnwitnessedMembers
             | Self::NeededMember
+            | Self::StaleHalf
             | Self::Handover
             | Self::UnheardLeader
             | Self::CutOffFollower

@@ -227,6 +227,7 @@ fn find(
 fn adopted_view(world: &World, reachable: &[&Responder]) -> Option<MembershipView> {
     let now = clock::now();
     let mut prepare = Prepare::new(world.swarm.names, world.swarm.parity, TIMEOUTS, now);
+    prepare.set_min_view(world.witness.min_view());
     for it in reachable {
         let pod = it.instance.id.to_string();
         let (node, instance) = (name_of(it.instance.name), it.link.instance());

@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, io, net::IpAddr, time::Duration};
 use futures_util::future::BoxFuture;
 use infinicache_host::simulation::{Process, range};
 use infinicache_platform::witness::{BacklogMark, Electorate, Record, Revision, Witness};
+use infinicache_wire::ViewId;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::sleep;
 
@@ -36,6 +37,7 @@ impl SimulatedWitness {
             lease_ms: 0,
             told_ms: 0,
             backlog: BacklogMark::Empty,
+            min_view: ViewId::default(),
         };
         Self {
             record: Mutex::new((record, 0)),
@@ -58,6 +60,11 @@ impl SimulatedWitness {
     /// Makes every request and response arrive within `longest` milliseconds.
     pub(crate) fn make_reliable(&self, longest: u64) {
         *self.reliable.lock() = Some(longest);
+    }
+
+    /// Returns the oldest view that a new leader may accept.
+    pub(crate) fn min_view(&self) -> ViewId {
+        self.record().0.min_view
     }
 
     fn unreached(&self) -> MutexGuard<'_, BTreeSet<IpAddr>> {

@@ -6,7 +6,7 @@ use std::{
 };
 
 use infinicache_wire::{
-    InstanceId, MembershipView,
+    InstanceId, MembershipView, ViewId,
     view::{ViewMember, voters},
 };
 
@@ -76,10 +76,15 @@ impl Responders {
     ///
     /// A leader that is being replaced may mistake the members that left it for unresponsive, and
     /// propose to remove them. Accepting that proposal would discard their chunks.
-    pub(super) fn view(&self) -> Option<MembershipView> {
+    ///
+    /// The witness has confirmed `min_view`, which therefore needed no quorum, and has replaced all views before it.
+    pub(super) fn view(&self, min_view: ViewId) -> Option<MembershipView> {
         let views = self.0.values().filter_map(|it| it.view.as_ref());
         let latest = views.reduce(|latest, it| if it.supersedes(latest) { it } else { latest })?;
-        if latest.old_members.is_empty() || self.may_be_committed(latest) {
+        if latest.id < min_view {
+            return None;
+        }
+        if latest.old_members.is_empty() || latest.id == min_view || self.may_be_committed(latest) {
             return Some(latest.clone());
         }
         Some(MembershipView {

@@ -95,6 +95,25 @@ fn latest_view_from_any_instance_wins() {
 }
 
 #[test]
+fn view_that_the_witness_confirmed_replaces_older_ones_without_a_quorum() {
+    let stale = view(1, 0..2);
+    let confirmed = MembershipView {
+        old_members: stale.members.clone(),
+        ..view(2, [1])
+    };
+    let start = Instant::now();
+    let mut prepare = Prepare::new(2, PARITY, TIMEOUTS, start);
+    reply(&mut prepare, 0, Some(&stale), None, start);
+    assert_eq!(prepare.view(), Some(stale));
+    prepare.set_min_view(confirmed.id);
+    assert_eq!(prepare.view(), None);
+    assert!(matches!(prepare.status(start), PrepareStatus::Wait(_)));
+    reply(&mut prepare, 1, Some(&confirmed), None, start);
+    assert_eq!(prepare.view(), Some(confirmed));
+    assert_eq!(prepare.status(start), PrepareStatus::Ready);
+}
+
+#[test]
 fn provably_uncommitted_proposal_is_ignored() {
     let old_members = view(1, 0..4);
     let proposal = MembershipView {

@@ -209,6 +209,7 @@ mod tests {
             lease_ms: 6000,
             told_ms: 1,
             backlog: crate::witness::BacklogMark::Empty,
+            min_view: infinicache_wire::ViewId { epoch, number: 3 },
         }
     }
 

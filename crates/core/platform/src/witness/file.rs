@@ -136,6 +136,7 @@ mod tests {
             lease_ms: 2_000,
             told_ms: 7,
             backlog: crate::witness::BacklogMark::Empty,
+            min_view: infinicache_wire::ViewId { epoch, number: 3 },
         }
     }
 

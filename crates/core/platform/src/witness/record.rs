@@ -3,7 +3,7 @@
 use std::{fmt::Debug, io, time::Duration};
 
 use futures_util::future::BoxFuture;
-use infinicache_wire::RunId;
+use infinicache_wire::{RunId, ViewId};
 use serde::{Deserialize, Serialize};
 
 /// The record stored by the witness.
@@ -23,6 +23,10 @@ pub struct Record {
     /// The state of the write-back buckets. Release 0.2 omits it.
     #[serde(default)]
     pub backlog: BacklogMark,
+    /// The last view that the witness confirmed in place of a majority. The members that it left out never learned
+    /// of it, so the older views that they report are stale. Releases before 0.4 omit it.
+    #[serde(default)]
+    pub min_view: ViewId,
 }
 
 /// What the next leader must know about unflushed writes if it does not find the nodes.

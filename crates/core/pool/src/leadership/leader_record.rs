@@ -8,7 +8,8 @@
 //!   before the last one leaves it;
 //! - records that there may be a backlog while its committed view could hold one, and acknowledges
 //!   no unflushed write before that;
-//! - continues without a majority of its members only if the witness still names it;
+//! - continues without a majority of its members only if the witness still names it, and records that
+//!   view, so that no later leader trusts the members that it left out;
 //! - steps down when another leader has written the record. The exception is its predecessor's
 //!   record, if it took over while the witness was unreachable.
 
@@ -21,7 +22,7 @@ use std::{
 use infinicache_host::{backoff::Backoff, clock, fail_point, random};
 use infinicache_membership::Epoch;
 use infinicache_platform::witness::{BacklogMark, Electorate, Record, Revision, Witness};
-use infinicache_wire::RunId;
+use infinicache_wire::{RunId, ViewId};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time;
 use tracing::{info, warn};
@@ -65,6 +66,8 @@ pub struct LeaderRecord {
     pub(crate) marks: Mutex<Marks>,
     /// The epoch of the previous leader, if its record says that it had no members.
     pub(crate) memberless_predecessor: Mutex<Option<u64>>,
+    /// The highest [`Record::min_view`] that this leader has read or tried to write.
+    pub(crate) min_view: Mutex<ViewId>,
 }
 
 /// The sources of the record's [`BacklogMark`].
@@ -115,6 +118,7 @@ impl LeaderRecord {
         let found = self.witness.read().await?;
         if let Some((record, _)) = &found {
             self.clock.not_before(record.told_ms);
+            self.raise_min_view(record.min_view);
         }
         let mut last = self.last();
         let is_same = match (&*last, &found) {
@@ -144,6 +148,24 @@ impl LeaderRecord {
             });
         }
         Ok(!is_same)
+    }
+
+    /// Returns the oldest view whose members may be trusted, as far as the witness has been read.
+    pub fn min_view(&self) -> ViewId {
+        *self.min_view.lock()
+    }
+
+    fn raise_min_view(&self, view: ViewId) {
+        let mut min_view = self.min_view.lock();
+        *min_view = view.max(*min_view);
+    }
+
+    /// Returns whether another leader has continued without the members that this one has recovered.
+    fn has_stale_members(&self) -> bool {
+        let last = self.last().as_ref().map(|last| last.record);
+        last.is_some_and(|record| {
+            record.run != self.run && self.membership.has_inherited_before(record.min_view)
+        })
     }
 
     /// Returns the previous leader's mark once, if it has been read.
@@ -221,13 +243,17 @@ impl LeaderRecord {
 
     /// Writes this leader's record. Returns `false` if the swap lost to another leader's record.
     async fn write(&self, electorate: Electorate, lease: Duration) -> io::Result<bool> {
+        let epoch = self.epoch.get();
+        // A leader that starts empty may have a slower clock, and must not invalidate its own views.
+        let min_view = Some(self.min_view()).filter(|view| view.epoch <= epoch);
         let record = Record {
-            epoch: self.epoch.get(),
+            epoch,
             run: self.run,
             electorate,
             lease_ms: lease.as_millis() as u64,
             told_ms: self.clock.unix_ms(),
             backlog: self.begin_write(electorate, lease),
+            min_view: min_view.unwrap_or_default(),
         };
         // The lease counts from before the write. Others count from when they read it, which is
         // later.
@@ -323,9 +349,10 @@ impl LeaderRecord {
                 Ok(false) => {
                     // The failed swap has read the current record. If its leader relied on members,
                     // they now follow this one, so retry. Any other record overrules the members.
-                    let last = self.last();
-                    let electorate = last.as_ref().map(|it| it.record.electorate);
-                    if electorate.is_some_and(|it| it != Electorate::Members) {
+                    let electorate = self.last().as_ref().map(|it| it.record.electorate);
+                    if electorate.is_some_and(|it| it != Electorate::Members)
+                        || self.has_stale_members()
+                    {
                         return Err(StepDown::OtherLeader);
                     }
                 }
@@ -383,6 +410,10 @@ impl LeaderRecord {
             if due.is_zero() {
                 // If the record will say that there are no members, block joins before writing it.
                 self.membership.before_write(wanted.electorate);
+                if let (Electorate::Minority, Some(number)) = (wanted.electorate, wanted.proposal) {
+                    let epoch = self.epoch.get();
+                    self.raise_min_view(ViewId { epoch, number });
+                }
                 let was_acquired = self.is_acquired();
                 match self.write(wanted.electorate, lease).await {
                     Ok(true) => {
@@ -420,8 +451,10 @@ impl LeaderRecord {
         let is_of_predecessor = |it: &LastRecord| {
             it.record.electorate == Electorate::Members && it.record.epoch < self.epoch.get()
         };
+        let is_replaceable = self.last().as_ref().is_none_or(is_of_predecessor);
         wanted.electorate == Electorate::Members
-            && self.last().as_ref().is_none_or(is_of_predecessor)
+            && is_replaceable
+            && !self.has_stale_members()
             && self.lease.may_serve()
             && !fail_point("witness_entered_late")
     }

@@ -34,8 +34,8 @@ pub(super) struct ViewState {
     in_flight: BTreeSet<(InstanceId, u64)>,
     unsafe_changes: u64,
     epoch: Epoch,
-    /// The epoch of the view that this leader has recovered.
-    pub(super) inherited_epoch: Option<u64>,
+    /// The view that this leader has recovered.
+    pub(super) inherited: Option<ViewId>,
     pub(super) parity: usize,
     /// True if the view records hosts, and its quorums survive the loss of one.
     pub(super) survives_host: bool,
@@ -69,7 +69,7 @@ impl ViewState {
             in_flight: BTreeSet::new(),
             unsafe_changes: 0,
             epoch,
-            inherited_epoch: None,
+            inherited: None,
             parity,
             survives_host: false,
             witness: witness.then_some(Electorate::Nobody),
@@ -145,7 +145,7 @@ impl ViewState {
         let instances = |entries: &[ViewMember]| entries.iter().map(|it| it.instance).collect();
         let (members, old_members) = (instances(&last.members), instances(&last.old_members));
         self.view.inherit(members, old_members);
-        self.inherited_epoch = Some(last.id.epoch);
+        self.inherited = Some(last.id);
         self.view
             .inherit_voters([&last.members, &last.old_members].map(|it| instances(&voters(it))));
         // The previous leader wrote to the witness before it added its first member.
@@ -162,7 +162,7 @@ impl ViewState {
     pub(super) fn reset(&mut self) {
         self.view.reset_view();
         self.instances.clear();
-        self.inherited_epoch = None;
+        self.inherited = None;
     }
 
     /// Requests that a member be added to the view.

@@ -12,7 +12,7 @@ use infinicache_operator::{
 };
 use infinicache_platform::witness::{BacklogMark, Electorate, Record};
 use infinicache_wire::{
-    RunId, Secret,
+    RunId, Secret, ViewId,
     cache_report::{CacheReport, ClosedReason, NODE_LABEL, StoreReport},
     control::{NodeState, NodeStatus},
 };
@@ -146,6 +146,7 @@ impl Pool {
             lease_ms: 0,
             told_ms: 0,
             backlog: BacklogMark::Empty,
+            min_view: ViewId::default(),
         };
         let text = serde_json::to_string(&record).unwrap();
         lease["metadata"]["annotations"]["infinicache.io/leader"] = json!(text);
