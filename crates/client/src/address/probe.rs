@@ -183,16 +183,7 @@ impl Dialer {
         {
             return Ok(Some(Server::Older { api, s3_port }));
         }
-        let kind = match reply.split(' ').next() {
-            Some("" | "INDOUBT" | "LOADING" | "TRYAGAIN") => ErrorKind::Unreachable,
-            _ => ErrorKind::InvalidInput,
-        };
-        let text = format!(
-            "{} did not name its S3 port ({reply:?}); use rediss:// for a TLS port, \
-             or the S3 port's http:// or https:// URL",
-            describe(site)
-        );
-        Err(Error::new(kind, text))
+        Err(unexpected_reply(&describe(site), reply))
     }
 
     /// Returns `None` if the port speaks another protocol.
@@ -232,9 +223,35 @@ fn failed(site: &Site, source: io::Error) -> Error {
     })
 }
 
+/// Returns the error for a `reply` of `server` that names no ports.
+fn unexpected_reply(server: &str, reply: &str) -> Error {
+    let kind = match reply.split(' ').next() {
+        Some("INDOUBT" | "LOADING" | "TRYAGAIN") => {
+            let text = format!("{server} is not ready ({reply:?})");
+            return Error::new(ErrorKind::Unreachable, text);
+        }
+        Some("") => ErrorKind::Unreachable,
+        _ => ErrorKind::InvalidInput,
+    };
+    let text = format!(
+        "{server} did not name its S3 port ({reply:?}); use rediss:// for a TLS port, \
+         or the S3 port's http:// or https:// URL"
+    );
+    Error::new(kind, text)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn cache_without_a_leader_is_not_taken_for_a_tls_port() {
+        for (reply, suggests_tls) in [("LOADING no leader", false), ("", true)] {
+            let error = unexpected_reply("cache:6379", reply);
+            assert_eq!(error.kind(), ErrorKind::Unreachable);
+            assert_eq!(error.to_string().contains("TLS"), suggests_tls, "{error}");
+        }
+    }
 
     #[test]
     fn older_caches_are_told_from_other_servers() {
