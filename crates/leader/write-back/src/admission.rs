@@ -106,7 +106,7 @@ impl Inquiry<'_> {
             Purpose::Part(_) => Load::of_parts(claim.size),
             Purpose::Object | Purpose::Completion(_) => load_of_entry(cache, backlog, claim.size),
         };
-        if !self.could_hold(load, bound) || !cache.objects.has_room_for_heads() {
+        if !self.could_admit(load, bound) {
             return BacklogReply::Declined;
         }
         let parts = self.active_parts();
@@ -174,6 +174,11 @@ impl Inquiry<'_> {
         self.admit(size.saturating_add(self.active_parts().bytes))
     }
 
+    /// Returns whether `load` can get room by waiting for flushes.
+    fn could_admit(&self, load: Load, bound: Load) -> bool {
+        self.could_hold(load, bound) && self.cache.objects.has_room_for_heads()
+    }
+
     /// Returns whether an empty backlog would take `load`.
     fn could_hold(&self, load: Load, bound: Load) -> bool {
         self.cache.backlog_for_writes(self.key).is_some()
@@ -233,7 +238,7 @@ impl WriteBack {
         };
         let bound = bound(self, backlog);
         let load = load_of_entry(self, backlog, size);
-        if !inquiry.could_hold(load, bound) || !self.objects.has_room_for_heads() {
+        if !inquiry.could_admit(load, bound) {
             return None;
         }
         let parts = inquiry.active_parts();

@@ -148,7 +148,7 @@ pub(crate) async fn object(
 /// Waits until the result of the request's commit may be acknowledged.
 pub(crate) async fn acknowledge(call: &Call, committed: Option<Stored>) -> Result<Stored> {
     let stored = committed.ok_or_else(|| condition_failed(call))?;
-    if call.bucket.mode == WriteMode::Back && !stored.is_known_safe {
+    if !stored.is_known_safe {
         write_back::until_safe(call, &call.stored_key(), stored.version).await?;
     }
     Ok(stored)

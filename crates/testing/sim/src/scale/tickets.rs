@@ -22,7 +22,7 @@ use tokio::time::sleep;
 
 use super::{
     role::Role,
-    tapped::{Tapped, UNLIMITED, frames_to_nodes},
+    tapped::{Tapped, UNLIMITED, Write, frames_to_nodes},
 };
 use crate::{
     pages,
@@ -36,6 +36,10 @@ const SIZE: usize = 100 << 10;
 
 /// The time in which the nodes have received what the leader has queued for them.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
+
+fn count(writes: &[Write], text: &str) -> usize {
+    writes.iter().filter(|write| write.mentions(text)).count()
+}
 
 fn value() -> Bytes {
     (0..SIZE).map(|offset| (offset % 251) as u8).collect()

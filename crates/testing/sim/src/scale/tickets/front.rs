@@ -4,7 +4,7 @@ use infinicache_socket::simulation::tap;
 use tokio::sync::oneshot;
 
 use super::*;
-use crate::{scale::tapped::Write, world::NODES};
+use crate::world::NODES;
 
 fn ok() -> BytesFrame {
     BytesFrame::SimpleString("OK".into())
@@ -22,10 +22,6 @@ fn tickets_in(writes: &[Write]) -> Vec<Ticket> {
     lines
         .filter_map(|line| serde_json::from_slice(line).ok())
         .collect()
-}
-
-fn count(writes: &[Write], text: &str) -> usize {
-    writes.iter().filter(|write| write.mentions(text)).count()
 }
 
 /// Returns the reference to `ticket`, in the form that every release parses and none adopts.

@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use infinicache_wire::write_back::BacklogReply;
 
 use super::*;
-use crate::{scale::tapped::Write, world::ADMIN};
+use crate::world::ADMIN;
 
 fn front() -> SocketAddr {
     SocketAddr::new(Role::Client.address(0), S3)
@@ -17,10 +17,6 @@ fn put(bucket: &str, key: &str) -> Request {
 async fn assert_readable(gateway: SocketAddr, bucket: &str, key: &str) {
     let response = Request::in_bucket("GET", bucket, key).send(gateway).await;
     assert!(response.unwrap().body == value(), "{key} has other bytes");
-}
-
-fn count(writes: &[Write], text: &str) -> usize {
-    writes.iter().filter(|write| write.mentions(text)).count()
 }
 
 /// Gives `gateway` links to all nodes, and a ticket for `bucket`.
