@@ -142,6 +142,11 @@ fn play(scenario: &Scenario) -> Outcome {
                 swarm.elastic()
             } else if scenario.has_front_tickets {
                 swarm.with_streamed_values()
+            } else if scenario.has_spare_memory {
+                Swarm {
+                    node_memory: 64 << 20,
+                    ..swarm
+                }
             } else {
                 swarm
             };

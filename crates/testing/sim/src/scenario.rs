@@ -23,6 +23,8 @@ pub struct Scenario {
     pub has_attributes: bool,
     /// True if most clients send `SET`s to followers, with values for which those use tickets.
     pub has_front_tickets: bool,
+    /// True if the nodes of a run with saves have so much memory that large values get tickets.
+    pub has_spare_memory: bool,
     /// True if the proxies serve the keys as a bucket, and there are S3 clients and mirrors.
     pub has_gateway: bool,
     /// The modes of `--encrypt-links` between which new proxies alternate. Fronts use the first.
@@ -50,6 +52,7 @@ impl Scenario {
             survives_host: false,
             has_attributes: false,
             has_front_tickets: false,
+            has_spare_memory: false,
             has_gateway: false,
             link_modes: [LinkEncryption::Off; 2],
             saves: None,
@@ -150,6 +153,15 @@ impl Scenario {
             replicas: directed.replicas(),
             has_gateway: directed.has_gateway() || directed.writes_back(),
             ..Self::random(directed.faults())
+        }
+    }
+
+    /// Sets [`Self::has_spare_memory`].
+    #[must_use]
+    pub fn with_spare_memory(self) -> Self {
+        Self {
+            has_spare_memory: true,
+            ..self
         }
     }
 

@@ -354,6 +354,18 @@ fn saves_survive_nodes_hosts_and_leaders() {
 }
 
 #[test]
+#[ignore = "slow unless optimized: `just test-full` runs it"]
+fn saves_use_the_tickets_of_the_library() {
+    for saves in [Saves::Healthy, Saves::FailingOrigin, Saves::FailingPool] {
+        let scenario = Scenario::random(Faults::Within).with_replicas(2);
+        let count = SAVE_SEEDS.count();
+        let sum = search_or_panic(count, &scenario.with_saves(saves).with_spare_memory());
+        let tickets = sum.served.get("bucket ticket");
+        assert!(count < SAVE_SEEDS.full || tickets.is_some(), "{sum:?}");
+    }
+}
+
+#[test]
 fn saves_that_are_lost_are_reported() {
     let mut sum = check_saves(
         Saves::FailingPool,

@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// The size up to which the library sends a value through the gateway.
-pub(super) const MAX_INLINE_BYTES: usize = 512 << 10;
+pub(crate) const MAX_INLINE_BYTES: usize = 512 << 10;
 
 fn bucket(gateway: SocketAddr) -> Bucket {
     // A retry could apply a write twice, as with any S3 client.

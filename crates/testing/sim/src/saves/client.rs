@@ -7,7 +7,7 @@ use std::{net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use infinicache_client::{BucketOptions, ErrorKind, ObjectOptions};
+use infinicache_client::{BucketClient, BucketOptions, ErrorKind, ObjectOptions};
 use infinicache_host::simulation::range;
 use infinicache_wire::write_back::ORDER_HEADER;
 use tokio::time::sleep;
@@ -21,8 +21,8 @@ use super::{
 use crate::{
     draw::{chance, pick},
     history::now,
-    s3::{Failure, Request, Response, completion_document},
-    values::{STAMP_INTERVAL, bytes_of, id_of, id_of_range},
+    s3::{Failure, MAX_INLINE_BYTES, Request, Response, completion_document},
+    values::{STAMP_INTERVAL, bytes_of, id_of, id_of_range, length_of},
     writable_origin::content_md5,
 };
 
@@ -64,12 +64,19 @@ impl Job {
         };
         let send = async |request| self.send(request).await.map(|response| response.etag());
         let put = |id| self.with_body(start("PUT", key), bytes_of(id).into());
+        let may_use_library = !asks_through && !self.plan.requires_checksums;
         let (kind, result) = match &effect {
+            // Only these go to the nodes directly.
+            Effect::Put(id)
+                if may_use_library && length_of(*id) > MAX_INLINE_BYTES && chance(70) =>
+            {
+                ("library put", self.put_with_library(key, *id).await)
+            }
             Effect::Put(id) if chance(35) => {
                 let create = start("POST", &format!("{key}?uploads"));
                 ("multipart", self.upload(create, key, *id).await)
             }
-            Effect::Put(id) if !asks_through && !self.plan.requires_checksums && chance(30) => {
+            Effect::Put(id) if may_use_library && chance(30) => {
                 ("library put", self.put_with_library(key, *id).await)
             }
             Effect::Put(id) => ("put", send(put(*id)).await),
@@ -226,12 +233,25 @@ impl Job {
         Ok(result?.etag())
     }
 
-    async fn put_with_library(&self, key: &str, id: u64) -> Result<String, Failure> {
-        let put = |gateway| async move {
+    /// Returns the client of `gateway`. It is kept, so that its writes have tickets.
+    fn library(&self, gateway: SocketAddr) -> BucketClient {
+        let connect = || {
             // A retry could apply a write twice, as with any S3 client.
             let options = BucketOptions::default().failover_wait(Duration::ZERO);
             let client = options.build([format!("http://{gateway}")]);
-            let bucket = client.expect("the address is valid").bucket(bucket_of(key));
+            client.expect("the address is valid")
+        };
+        let mut state = self.state();
+        state
+            .libraries
+            .entry(gateway)
+            .or_insert_with(connect)
+            .clone()
+    }
+
+    async fn put_with_library(&self, key: &str, id: u64) -> Result<String, Failure> {
+        let put = |gateway| async move {
+            let bucket = self.library(gateway).bucket(bucket_of(key));
             let result = bucket
                 .put(key, vec![bytes_of(id).into()], &ObjectOptions::default())
                 .await;

@@ -1,7 +1,8 @@
 //! The state that the tasks of a run share.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
+use infinicache_client::BucketClient;
 use infinicache_remote::LeaderClient;
 use infinicache_wire::write_back::{BacklogReply, BacklogRequest};
 use parking_lot::{Mutex, MutexGuard};
@@ -37,6 +38,8 @@ pub(super) struct Job {
 #[derive(Default)]
 pub(super) struct JobState {
     pub(super) ledger: Ledger,
+    /// The library's client for each gateway.
+    pub(super) libraries: BTreeMap<SocketAddr, BucketClient>,
     pub(super) made_values: u64,
     /// The number of values with which the cache bucket was filled.
     pub(super) fillers: u64,

@@ -24,6 +24,8 @@ pub(super) const SCRATCH: &str = "scratch";
 pub(super) enum Action {
     /// Writes two shards, renames a commit file into place, and deletes an earlier shard.
     Checkpoint,
+    /// Writes large values in a row, so that the library has tickets for them.
+    LargeFiles,
     Overwrite,
     Copy,
     Delete,
@@ -89,6 +91,7 @@ impl Plan {
             writers: range(3, 9) as u32,
             actions: Weighted::draw(&[
                 (A::Checkpoint, 4),
+                (A::LargeFiles, 1),
                 (A::Overwrite, 4),
                 (A::Copy, 2),
                 (A::Delete, 1),

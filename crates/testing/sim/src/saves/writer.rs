@@ -45,6 +45,12 @@ pub(super) async fn run(job: Arc<Job>, rank: u32) {
                 save(&job, &directory, checkpoints.last()).await;
                 checkpoints.push(directory);
             }
+            Action::LargeFiles => {
+                for index in 0..3 {
+                    let key = format!("{bucket}/large-{rank}-{index}");
+                    write(&job, &key, Effect::Put(job.new_value(Size::Large))).await;
+                }
+            }
             Action::Overwrite => _ = write(&job, &shared, job.random_put()).await,
             Action::Delete => _ = write(&job, &shared, Effect::Delete).await,
             Action::Copy => {
