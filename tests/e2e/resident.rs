@@ -1,8 +1,9 @@
 //! A node's resident memory stays close to its accounted bytes, and shrinks when they do.
 
-use std::{mem, ops::Range};
+use std::{mem, ops::Range, time::Duration};
 
 use redis::{AsyncCommands, aio::MultiplexedConnection};
+use tokio::time;
 
 use crate::{
     cluster::{Cluster, until},
@@ -16,6 +17,9 @@ const CAPACITY: u64 = 160 * MIB;
 
 /// Resident memory allowed on top of 110 % of the accounted bytes, for code and threads.
 const OVERHEAD: u64 = 40 * MIB;
+
+/// The age that a node's resident memory may have in the metrics: the node caches it, and reports it with a ping.
+const REPORT_DELAY: Duration = Duration::from_secs(3);
 
 /// The number of value bytes at which a pipeline is sent.
 const BATCH: usize = 4 * MIB as usize;
@@ -51,6 +55,8 @@ async fn set(redis: &mut MultiplexedConnection, pairs: &[(u64, usize)]) {
 /// Waits until the node's accounted bytes are within `held` and its resident memory is close to
 /// them.
 async fn until_bounded(cluster: &Cluster, held: Range<u64>, when: &str) {
+    // Until then, the metrics may show the state before the last change, which has already passed.
+    time::sleep(REPORT_DELAY).await;
     until(when, async || {
         let metrics = cluster.metrics().await;
         let accounted = metrics.total("infinicache_node_used_bytes") as u64;
