@@ -18,6 +18,10 @@ without_collectives = pytest.mark.skipif(
     "use_collectives" not in inspect.signature(dcp.save).parameters, reason="this PyTorch always uses collectives"
 )
 
+# Freeing a gloo group just after a collective can deadlock in PyTorch 2.3: it holds the GIL and waits for a worker
+# that needs the GIL to free its tensors.
+kept_groups: list[Any] = []
+
 
 def state(step: int) -> dict[str, Any]:
     return {name: torch.arange(4.0) + step * ord(name) for name in "abcde"} | {"nested": {"steps": [step]}}
@@ -70,6 +74,7 @@ def test_save_planner_may_reuse_its_buffer(path: str) -> None:
 
 def test_async_save_stores_the_values_at_its_call(client: Client, path: str, request: pytest.FixtureRequest) -> None:
     dist.init_process_group("gloo", store=dist.HashStore(), rank=0, world_size=1)
+    kept_groups.append(dist.group.WORLD)
     request.addfinalizer(dist.destroy_process_group)
     changed = threading.Event()
 
