@@ -121,6 +121,12 @@ mod upgrade {
     }
 
     #[test]
+    #[ignore = "needs INFINICACHE_0_3_0_BINARY"]
+    fn from_before_page_attributes() {
+        run("test_upgrades.BeforePageAttributes");
+    }
+
+    #[test]
     #[ignore = "needs INFINICACHE_LATEST_BINARY"]
     fn from_the_latest_release() {
         run("test_upgrades.LatestRelease");

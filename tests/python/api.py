@@ -58,7 +58,7 @@ def _describe_class(name: str, cls: type) -> Iterator[str]:
     yield f"class {name}"
     own = [base for base in cls.__mro__ if base.__module__.startswith("infinicache")]
     for base in cls.__mro__:
-        if base not in own and base.__module__.startswith(("torch", "fsspec")):
+        if base is str or (base not in own and base.__module__.startswith(("torch", "fsspec"))):
             yield f"base {name} {base.__name__}"
     fields = [field.name for field in dataclasses.fields(cls)] if dataclasses.is_dataclass(cls) else []
     yield from (f"field {name}.{field}" for field in fields)

@@ -17,7 +17,7 @@ import safetensors.torch as reference
 import torch
 from harness import MIB, RELEASE_TO_RECORD, ROOT, TIMEOUT, Cache, Minio, closed_port
 
-from infinicache import Client
+from infinicache import Client, fetch_directory
 from infinicache.checkpoint import Reader, Run, Writer
 from infinicache.fsspec import FileSystem
 from infinicache.safetensors import iterate, load, load_into, save
@@ -31,13 +31,15 @@ def transformers_module() -> Any:
     return importlib.import_module("infinicache.transformers")
 
 
-def exceptions(cache: Cache, origin: Minio, path: str) -> Iterator[str]:
+def exceptions(cache: Cache, origin: Minio, path: str, folder: Path) -> Iterator[str]:
     """Yields each class that catches each failure, and its error number."""
     client = cache.client()
     model = f"{path}/model.safetensors"
     client.put_many({model: reference.save({"a": torch.ones(4)}), f"{path}/text": b"not a model"})
     client.put_many({f"{path}/two/{name}.safetensors": client.get(model) for name in "ab"})
     client.put(f"{path}/run/step-10/.metadata", b"")
+    client.put_many({f"{path}/clash/a": b"", f"{path}/clash/a/b": b""})
+    (folder / "foreign").touch()
     tensors = {"a": torch.ones(4)}
     reader = cache.client(access_key_id="reader")
     no_mirror = cache.client(mirror_url=closed_port(), hf_token="", timeout=1)
@@ -103,6 +105,17 @@ def exceptions(cache: Cache, origin: Minio, path: str) -> Iterator[str]:
         "pretrained-with-revision": lambda: transformers.from_pretrained(path, revision="main"),
         "callback-remote-output": lambda: callback.on_init_end(SimpleNamespace(output_dir="s3://bucket"), None, None),
         "callback-added-late": lambda: callback.on_train_begin(None, None, None),
+        "pretrained-invalid-class": lambda: transformers.from_pretrained(path, object),
+        "pretrained-two-revisions": lambda: transformers.from_pretrained(
+            "hf://acme/model@v1", revision="v2", client=no_mirror
+        ),
+        "directory-missing": lambda: fetch_directory(f"{path}/absent"),
+        "directory-nothing-selected": lambda: fetch_directory(f"{path}/two", include="*.bin"),
+        "directory-missing-grant": lambda: fetch_directory("ckpt/run", client=reader),
+        "directory-invalid-source": lambda: fetch_directory("hf://", client=no_mirror),
+        "directory-unreachable-mirror": lambda: fetch_directory("hf://acme/model", client=no_mirror),
+        "directory-name-clash": lambda: fetch_directory(f"{path}/clash"),
+        "directory-has-other-files": lambda: fetch_directory(f"{path}/two", folder),
     }
     for name, call in failures.items():
         try:
@@ -157,7 +170,7 @@ def test_released_api_still_works(cache: Cache, origin: Minio, path: str, tmp_pa
         *hub_variables(cache, tmp_path),
         *commands(path),
         *instance_fields(path),
-        *exceptions(cache, origin, path),
+        *exceptions(cache, origin, path, tmp_path),
     ]
     if RELEASE_TO_RECORD:
         (RELEASES / RELEASE_TO_RECORD / "python-api.txt").write_text("\n".join(current) + "\n")

@@ -90,13 +90,13 @@ class BeforeWorkers(WorkerCase):
             self.assert_checkpoint_arrives()
 
 
-class LatestRelease(BeforeWorkers):
-    """INFINICACHE_LATEST_BINARY names a build of 0.3.0, which must pass the same test."""
+class BeforePageAttributes(BeforeWorkers):
+    """INFINICACHE_0_3_0_BINARY names a build of 0.3.0, which must pass the same test."""
 
-    variable = "INFINICACHE_LATEST_BINARY"
+    variable = "INFINICACHE_0_3_0_BINARY"
 
     def test_mirrored_model_outlives_a_rollback_and_an_upgrade(self) -> None:
-        """Its pages have attributes, which that release does not write."""
+        """Its pages have attributes, which 0.3.0 does not write."""
         hub, files = Hub(self.sandbox), random_model("model", 9 * MIB)
         hub.add("acme/model", files)
         self.start(flags=" ".join([*mirror_of("huggingface", hub), f"--mirror-port {self.port + 4}"]))
@@ -113,3 +113,9 @@ class LatestRelease(BeforeWorkers):
             self.until_ready()
             self.assertLess(hub.cost(read), MIB)
         self.assertIn("hf://acme/model", self.command("cached"))
+
+
+class LatestRelease(BeforePageAttributes):
+    """INFINICACHE_LATEST_BINARY names a build of 0.4.0, which must pass the same tests."""
+
+    variable = "INFINICACHE_LATEST_BINARY"

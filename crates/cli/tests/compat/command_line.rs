@@ -1,15 +1,15 @@
 //! Subcommands, flags and their variables, read from the parsers that the programs run.
 
-use std::iter;
+use std::{fs, iter};
 
 use clap::{Arg, ArgAction, Args, Command, CommandFactory, Parser};
 use infinicache::command::Cli;
 use infinicache_mirror::MirrorSpec;
-use infinicache_proxy::replica::ReplicaOptions;
+use infinicache_proxy::{config_file::file_flags, replica::ReplicaOptions};
 use infinicache_s3::BucketSpec;
 use infinicache_tiers::policy::KeyPolicy;
 
-use crate::release::{self, Items};
+use crate::release::{self, Items, Release};
 
 /// Calls `visit` for each program and subcommand, once for each way to spell it.
 fn for_each_command(mut visit: impl FnMut(&str, &Command)) {
@@ -29,6 +29,7 @@ fn for_each_command(mut visit: impl FnMut(&str, &Command)) {
     let operator = infinicache_operator::settings::Program::command();
     for (name, mut program) in [
         ("infinicache", Cli::command()),
+        ("infinicache-csi", infinicache_csi::PluginOptions::command()),
         ("infinicache-node", infinicache_node::Config::command()),
         ("infinicache-operator", operator),
         ("infinicache-proxy", proxy),
@@ -115,6 +116,28 @@ fn released_command_lines_parse() {
         Some(format!("{line}: {error}"))
     });
     release::assert_none(list, "rejected", rejected);
+}
+
+/// Covers the syntax of `--config`. Its keys are those of `flags.txt` and `variables.txt`.
+#[test]
+fn released_configuration_files_parse() {
+    let list = "config.yaml";
+    let mut program = Cli::command();
+    program.build();
+    let up = program.find_subcommand("up").unwrap();
+    let parse = |text: &str| -> anyhow::Result<Cli> {
+        let flags = file_flags(up, text)?.into_iter();
+        let words = ["infinicache", "up"].map(String::from).into_iter();
+        let words = words.chain(flags.flat_map(|flag| flag.arguments));
+        Ok(Cli::try_parse_from(words)?)
+    };
+    assert!(parse("no-such-flag: 1").is_err());
+    for release in Release::with(list) {
+        let text = fs::read_to_string(release.path(list)).unwrap();
+        let errors = text.split("---\n").filter_map(|file| parse(file).err());
+        let rejected = errors.map(|error| format!("{}: {error}", release.name));
+        release::assert_none(list, "rejected", rejected);
+    }
 }
 
 /// Panics unless `parse` accepts each value of `list`, and examines the settings in it.

@@ -86,7 +86,8 @@ fn add_value(items: &mut Items, path: &str, value: &Value) {
 
 #[test]
 fn released_helm_values_are_used() {
-    let templates = chart::operator().unwrap() + &chart::crd().unwrap();
+    let handwritten = include_str!("../../../../deploy/chart/templates/volumes.yaml");
+    let templates = chart::operator().unwrap() + &chart::crd().unwrap() + handwritten;
     let used: Vec<&str> = templates
         .split(".Values.")
         .skip(1)

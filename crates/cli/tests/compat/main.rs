@@ -11,6 +11,7 @@ mod processes;
 mod command_line;
 mod deprecated;
 mod harness;
+mod host;
 mod kubernetes;
 mod password;
 mod release;
@@ -25,6 +26,8 @@ mod client_api_0_1_0;
 mod client_api_0_2_0;
 #[path = "0.3.0/client_api.rs"]
 mod client_api_0_3_0;
+#[path = "0.4.0/client_api.rs"]
+mod client_api_0_4_0;
 #[path = "523de487/client_api.rs"]
 mod client_api_523de487;
 #[path = "ef2c92a/client_api.rs"]

@@ -28,6 +28,10 @@ const VERSIONS: &[Release] = &[
         name: "0.3.0",
         version: "0.3.0",
     },
+    Release {
+        name: "0.4.0",
+        version: "0.4.0",
+    },
 ];
 
 /// The lists that begin with a later release than the first, and that release. `ef2c92a` had no
@@ -36,7 +40,9 @@ const SINCE: &[(&str, &str)] = &[
     ("buckets.txt", "523de487"),
     ("cache-fields.txt", "0.1.0"),
     ("command-lines.txt", "0.1.0"),
+    ("config.yaml", "0.4.0"),
     ("helm-values.txt", "0.1.0"),
+    ("host.tar", "0.4.0"),
     ("mirrors.txt", "523de487"),
     ("store.txt", "0.1.0"),
 ];

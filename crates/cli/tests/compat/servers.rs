@@ -22,6 +22,7 @@ use tempfile::TempDir;
 
 use crate::{
     harness::{self, Cache, MockServer, PROGRAM, poll, request},
+    host,
     processes::ports,
     release::{self, Items},
 };
@@ -102,9 +103,12 @@ impl Servers {
         writer.bucket("saves").delete("key").await.unwrap();
         let (leader, follower) = leader_and_follower(&replicated).await;
         let node = address(&single.status("/").await["nodes"][0]["processes"][0]["address"]);
+        let kubelet = directory.path().join("kubelet");
+        let plugin = host::start_plugin(&kubelet, &kubelet.join("store")).await;
         Self {
             addresses: BTreeMap::from([
                 ("activator", replicated.activator()),
+                ("csi", plugin),
                 ("doorman", start_doorman().await),
                 ("follower", follower),
                 ("leader", leader),

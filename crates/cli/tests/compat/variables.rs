@@ -12,6 +12,7 @@ use tempfile::TempDir;
 
 use crate::{
     harness::{self, Cache, MockServer, PROGRAM},
+    processes::ports,
     release::{self, Items},
 };
 
@@ -37,6 +38,7 @@ async fn released_variables_without_a_flag_take_effect() {
     probes.extend(bucket_client().await);
     probes.extend(bucket_credentials().await);
     probes.extend(mirror_logins().await);
+    probes.extend(mirror_address().await);
     probes.extend(google_and_azure().await);
     let effective = probes.into_iter().filter(|(_, has_effect)| *has_effect);
     let current: Items = effective.map(|(name, _)| name.to_owned()).collect();
@@ -69,6 +71,10 @@ async fn evaluate(task: &str) -> String {
         ("store-is-valid", url) => Provider::new(url).is_ok().to_string(),
         // This sends no request either.
         ("bucket-client", _) => format!("{:?}", BucketClient::from_env()),
+        ("mirror-url", _) => {
+            let client = BucketClient::from_env().unwrap();
+            format!("{:?}", client.mirror_url().await)
+        }
         ("list-buckets", _) => {
             let client = BucketClient::from_env().unwrap();
             format!("{:?}", client.list_buckets().await)
@@ -159,6 +165,28 @@ async fn mirror_logins() -> [Probe; 2] {
     [
         probe("HF_TOKEN", "hf://acme/model").await,
         probe("INFINICACHE_REGISTRY_AUTH", "oci://example.com/acme/app:v1").await,
+    ]
+}
+
+async fn mirror_address() -> [Probe; 2] {
+    let upstream = MockServer::start().await;
+    let [port] = ports();
+    let cache = Cache::start(PROGRAM, |up| {
+        up.arg(format!("--mirror=huggingface={}", upstream.url))
+            .arg(format!("--mirror-port={port}"))
+    })
+    .await;
+    // The cache's own answer would not have this host name.
+    let url = format!("http://localhost:{port}");
+    let servers = cache.redis.to_string();
+    let probe = async |variable: &'static str| {
+        let variables = [("INFINICACHE_SERVERS", &*servers), (variable, &*url)];
+        let found = in_child("mirror-url", &variables).await;
+        (variable, found.contains(&url))
+    };
+    [
+        probe("HF_ENDPOINT").await,
+        probe("INFINICACHE_MIRROR_URL").await,
     ]
 }
 

@@ -3,6 +3,9 @@
 //! Volumes share files, but never credentials or errors: each fetches with its own client what no other is fetching,
 //! and takes over from one that fails.
 
+#[cfg(test)]
+mod compat;
+
 use std::{
     collections::HashMap,
     sync::{
