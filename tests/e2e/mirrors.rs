@@ -26,6 +26,11 @@ fn hub() {
 }
 
 #[test]
+fn hub_rules() {
+    run("test_hub_rules");
+}
+
+#[test]
 fn registry() {
     run("test_registry");
 }

@@ -2,7 +2,7 @@
 
 - `system`: processes, ports and waiting;
 - `server`: HTTP servers that record requests, limit their rate and go down on demand;
-- `hub`: a Hugging Face hub;
+- `hub`: a Hugging Face hub, with the limits of the public one;
 - `images`, `registry`: container images, and Debian's docker-registry with a token server;
 - `clients`: huggingface_hub, skopeo, containerd, Ollama and plain HTTP;
 - `models`: small models for transformers and Ollama, and the hubs that their clients need;

@@ -62,9 +62,16 @@ def take_files(directory):
 def hf_download(sandbox, endpoint, *arguments, **environment):
     """Runs `hf download` with its default timeouts, and returns the directory with the files."""
     directory = sandbox.directory()
-    environment |= {**HUB_SETTINGS, "HF_ENDPOINT": endpoint, "HF_HOME": str(sandbox.directory())}
+    environment = {**HUB_SETTINGS, "HF_ENDPOINT": endpoint, "HF_HOME": str(sandbox.directory()), **environment}
     sandbox.run(["hf", "download", *arguments, "--local-dir", directory], timeout=900, **environment)
     return directory
+
+
+def hf_login(sandbox, endpoint):
+    """Runs `hf auth login`, which someone must approve at the hub. Returns the new HF_HOME that has the token."""
+    home = sandbox.directory()
+    sandbox.run(["hf", "auth", "login"], **HUB_SETTINGS, HF_ENDPOINT=endpoint, HF_HOME=str(home))
+    return home
 
 
 class Skopeo:

@@ -1,24 +1,41 @@
-"""A local hub that answers downloads as the public Hugging Face hub does."""
+"""The hub of all tests and benchmarks. It is as strict as the public Hugging Face hub.
+
+- Requests are limited in fixed windows, with the numbers and headers of https://huggingface.co/docs/hub/rate-limits.
+- A download link expires after an hour. If the request for it had a Range header, it serves only that range.
+- Listings have pages, and only a directory can be listed.
+- The former name of a repository redirects to its present one.
+- The token of a device login (RFC 8628) expires, and each refresh token renews it once.
+
+`test_hub_rules` shows that each rule refuses, and that `hf` passes all of them.
+"""
 
 import dataclasses
 import functools
 import hashlib
 import json
+import math
 import os
 import random
 import re
 import secrets
+import threading
 import time
 from pathlib import Path
-from urllib.parse import parse_qs, quote, unquote, urlencode
+from urllib.parse import parse_qs, parse_qsl, quote, unquote, urlencode
 
 from .server import Reply, Server, Upstream, file_reply, json_reply
 from .system import MIB, ROOT
 
 # Files with these suffixes are stored in Git LFS and Xet, and are served by the download host.
 LARGE = (".safetensors", ".bin", ".gz")
-# The number of entries in a page of a listing. The public hub has 1,000.
+# The default number of entries in a page of a listing. The public hub has 1,000.
 PAGE = 3
+# The requests that each bucket allows in a window: for an address without a token, and for a free account.
+ANONYMOUS_QUOTAS = {"api": 500, "resolvers": 3000, "pages": 100}
+USER_QUOTAS = {"api": 1000, "resolvers": 5000, "pages": 200}
+WINDOW_SECONDS = 300
+DEVICE_GRANT = "urn:ietf:params:oauth:grant-type:device_code"
+EXPIRED_TOKEN = 'OAuth token has expired: "exp" claim timestamp check failed'
 NAME = r"(?P<name>[\w.-]+(?:/[\w.-]+)??)"
 API = re.compile(
     rf"/api/(?P<kind>model|dataset)s/{NAME}"
@@ -107,13 +124,141 @@ def error(status, code, message, **headers):
     return json_reply({"error": message}, status, headers)
 
 
+def bucket_of(request):
+    """Returns the name of the rate limit that a request counts against."""
+    if request.path.startswith("/api/resolve-cache/"):
+        return "resolvers"
+    # The hub does not document the bucket of logins, or of its registry for Ollama.
+    if request.path.startswith(("/api/", "/oauth/", "/v2/")):
+        return "api"
+    return "resolvers" if "/resolve/" in request.path else "pages"
+
+
+@dataclasses.dataclass
+class Window:
+    ends_at: float
+    remaining: int
+
+
+class RateLimits:
+    """A fixed window for each bucket and client, which starts with the client's first request."""
+
+    def __init__(self):
+        self.lock = threading.Lock()
+        self.reset()
+
+    def reset(self, seconds=WINDOW_SECONDS, **quotas):
+        """Starts new windows of this length. `quotas` replace those of some buckets, with and without a token."""
+        assert quotas.keys() <= USER_QUOTAS.keys(), quotas
+        with self.lock:
+            self.seconds = seconds
+            self.anonymous_quotas = ANONYMOUS_QUOTAS | quotas
+            self.user_quotas = USER_QUOTAS | quotas
+            self.windows, self.exhaustions = {}, {}
+
+    def exhaust(self, bucket, seconds, after=0):
+        """Serves `after` more requests of a bucket. The next client finds its quota used up, with `seconds` to wait.
+
+        That happens if other programs share its address or account. Unlike a small quota, it also stops a slow client.
+        """
+        with self.lock:
+            self.exhaustions[bucket] = seconds, iter(range(after))
+
+    def admit(self, request, user):
+        """Counts a request. Returns whether it may be served, and the headers for its response."""
+        bucket = bucket_of(request)
+        key = (bucket, "user", user) if user else (bucket, "address", request.address)
+        with self.lock:
+            now = time.monotonic()
+            quota = (self.user_quotas if user else self.anonymous_quotas)[bucket]
+            if bucket in self.exhaustions:
+                seconds, served = self.exhaustions[bucket]
+                if next(served, None) is None:
+                    self.windows[key] = Window(now + seconds, 0)
+                    del self.exhaustions[bucket]
+            if key not in self.windows or self.windows[key].ends_at <= now:
+                self.windows[key] = Window(now + self.seconds, quota)
+            window = self.windows[key]
+            is_admitted = window.remaining > 0
+            if is_admitted:
+                window.remaining -= 1
+            # Rounding errors must not add a second.
+            wait = math.ceil(round(window.ends_at - now, 6))
+            # The hub documents no Retry-After.
+            return is_admitted, {
+                "RateLimit": f'"{bucket}";r={window.remaining};t={wait}',
+                "RateLimit-Policy": f'"fixed window";"{bucket}";q={quota};w={self.seconds}',
+            }
+
+
+class Logins:
+    """The routes of `hf auth login`, and of the renewal of its token."""
+
+    def __init__(self, hub):
+        self.hub = hub
+        # The user who enters each code in a browser, after the client's first poll. With None, nobody does.
+        self.user = None
+        # huggingface_hub renews a token that has less than a day left.
+        self.token_seconds = 30 * 24 * 3600
+        # Whether each unused device code has been polled, and the user of each unused refresh token.
+        self.device_codes, self.refresh_tokens = {}, {}
+        # All codes and tokens that were issued.
+        self.secrets = []
+
+    def answer(self, request):
+        is_form = request.headers.get("content-type", "").startswith("application/x-www-form-urlencoded")
+        form = dict(parse_qsl(request.body.decode())) if is_form else {}
+        if "client_id" not in form:
+            return json_reply({"error": "invalid_request"}, 400)
+        if request.path == "/oauth/device":
+            return self.start()
+        if form.get("grant_type") == DEVICE_GRANT:
+            return self.poll(form.get("device_code"))
+        if form.get("grant_type") == "refresh_token":
+            return self.grant(self.refresh_tokens.pop(form.get("refresh_token"), None))
+        return json_reply({"error": "unsupported_grant_type"}, 400)
+
+    def start(self):
+        codes = {"device_code": secrets.token_hex(16), "user_code": secrets.token_hex(6).upper()}
+        self.device_codes[codes["device_code"]] = False
+        self.secrets += codes.values()
+        return json_reply(codes | {"verification_uri": f"{self.hub.url}/oauth/device", "interval": 1, "expires_in": 60})
+
+    def poll(self, code):
+        was_polled = self.device_codes.pop(code, None)
+        if was_polled is None:
+            return self.grant(None)
+        if was_polled and self.user:
+            return self.grant(self.user)
+        self.device_codes[code] = True
+        return json_reply({"error": "authorization_pending"}, 400)
+
+    def grant(self, user):
+        if not user:
+            return json_reply({"error": "invalid_grant"}, 400)
+        tokens = {"access_token": self.hub.token(user, self.token_seconds), "refresh_token": secrets.token_hex(24)}
+        self.refresh_tokens[tokens["refresh_token"]] = user
+        self.secrets += tokens.values()
+        fields = {"token_type": "bearer", "expires_in": self.token_seconds}
+        return json_reply(tokens | fields, headers={"Cache-Control": "no-store"})
+
+
+def token_of(request):
+    return request.headers.get("authorization", "").removeprefix("Bearer ")
+
+
 class Hub(Upstream):
     def __init__(self, sandbox):
-        super().__init__(sandbox, self.answer)
+        super().__init__(sandbox, self.answer_within_limits)
         # Stands for Xet's servers, which no client of a mirror may reach.
         self.xet = Server(sandbox, self.network, lambda _: Reply(403))
         self.servers.append(self.xet)
         self.repositories, self.renamed, self.users = {}, {}, {}
+        # The times at which tokens expire. Other tokens last until they are revoked.
+        self.expiries = {}
+        self.page_size = PAGE
+        self.limits = RateLimits()
+        self.logins = Logins(self)
 
     def add(self, name, files, kind="model", access="public", readers=()):
         """Adds a repository. `access` is public, gated or private."""
@@ -125,22 +270,49 @@ class Hub(Upstream):
         """Returns the flag for a bucket with the origin `hf://ORIGIN` at this hub."""
         return f"--bucket={name}=hf://{origin},origin-endpoint={self.url},origin-redirect-host={self.downloads.address}"
 
-    def token(self, user):
-        """Returns a new token of `user`."""
+    def token(self, user, seconds=None):
+        """Returns a new token of `user`. With `seconds`, it is an OAuth token that expires after them."""
         token = f"hf_{secrets.token_hex(17)}"
+        if seconds is not None:
+            # The shape of a JSON Web Token.
+            token = "hf_oauth_" + ".".join(secrets.token_urlsafe(length) for length in (15, 300, 64))
+            self.expiries[token] = time.time() + seconds
         self.users[token] = user
         return token
 
     def revoke(self, token):
         del self.users[token]
 
+    def expire(self, token):
+        self.expiries[token] = 0
+
+    def user_of(self, token):
+        """Returns the user of a valid token, or None."""
+        return self.users.get(token) if time.time() < self.expiries.get(token, math.inf) else None
+
+    def counted(self, bucket):
+        """Returns the requests that have counted against a rate limit, with those that it refused."""
+        return [request for request in self.main.requests if bucket_of(request) == bucket]
+
+    def answer_within_limits(self, request):
+        is_admitted, headers = self.limits.admit(request, self.user_of(token_of(request)))
+        reply = self.answer(request) if is_admitted else json_reply({"error": "Too Many Requests"}, 429)
+        reply.headers |= headers
+        return reply
+
     def answer(self, request):
-        token = request.headers.get("authorization", "").removeprefix("Bearer ")
-        user = self.users.get(token)
+        if request.method == "POST" and request.path in ("/oauth/device", "/oauth/token"):
+            return self.logins.answer(request)
+        token = token_of(request)
+        user = self.user_of(token)
+        # Also for a public repository.
         if token and not user:
-            return error(401, None, "Invalid credentials in Authorization header")
+            message = EXPIRED_TOKEN if token in self.users else "Invalid credentials in Authorization header"
+            return error(401, None, message)
         if request.path == "/api/whoami-v2":
             auth = {"type": "access_token", "accessToken": {"displayName": "tests", "role": "read"}}
+            if token in self.expiries:
+                auth = {"type": "oauth"}
             return json_reply({"name": user, "orgs": [], "auth": auth}) if user else error(401, None, "Log in")
         if request.path == "/api/models":
             return self.search(request)
@@ -160,17 +332,17 @@ class Hub(Upstream):
             return error(403 if user else 401, "GatedRepo", f"Access to {kind} {name} is restricted.")
         commit = repository.refs.get(revision, revision)
         if commit not in repository.commits:
-            return error(404, "RevisionNotFound", "Invalid rev id")
+            return error(404, "RevisionNotFound", f"Invalid rev id: {quote(revision)}")
         method = getattr(self, (action or "revision").replace("-", "_"))
         return method(request, repository, commit, path)
 
     def page(self, request, items):
         """Returns the page of `items` that the request asks for."""
         start, headers = int(request.query.get("cursor", ["0="])[0].rstrip("=")), {}
-        if start + PAGE < len(items):
-            query = urlencode({**request.query, "cursor": f"{start + PAGE}=="}, doseq=True)
+        if start + self.page_size < len(items):
+            query = urlencode({**request.query, "cursor": f"{start + self.page_size}=="}, doseq=True)
             headers["Link"] = f'<{self.url}{request.path}?{query}>; rel="next"'
-        return json_reply(items[start : start + PAGE], headers=headers)
+        return json_reply(items[start : start + self.page_size], headers=headers)
 
     def search(self, request):
         models = [it for it in self.repositories.values() if (it.kind, it.access) == ("model", "public")]
@@ -200,8 +372,8 @@ class Hub(Upstream):
 
     def tree(self, request, repository, commit, path):
         entries, prefix = repository.entries(commit), f"{path}/" if path else ""
-        if path and path not in entries:
-            return error(404, "EntryNotFound", "Entry not found")
+        if path and entries.get(path, {}).get("type") != "directory":
+            return error(404, "EntryNotFound", f'{quote(path)} does not exist on "{commit}"')
         is_recursive = request.query.get("recursive", [""])[0].lower() in ("true", "1")
         below = [it for it in entries if it.startswith(prefix) and (is_recursive or "/" not in it[len(prefix) :])]
         return self.page(request, [entries[it] for it in below])
@@ -227,7 +399,7 @@ class Hub(Upstream):
             location = f"/api/resolve-cache/{route}/{commit}/{quote(path)}?etag=%22{file.etag}%22"
             return Reply(307, {**headers, "Location": location}, f"Temporary Redirect to {location}".encode())
         headers |= {
-            "Location": self.downloads.link(lambda: file.content, file.xet_hash),
+            "Location": self.downloads.link(lambda: file.content, file.xet_hash, request.headers.get("range")),
             "X-Linked-Size": len(file.content),
             "X-Xet-Hash": file.xet_hash,
             "Link": f'<{self.url}/api/{route}/xet-read-token/{commit}>; rel="xet-auth", '

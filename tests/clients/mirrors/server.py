@@ -25,6 +25,8 @@ class Request:
     headers: dict
     body: bytes
     status: int = 0
+    # The client's IP address.
+    address: str = LOCAL
 
     @property
     def path(self):
@@ -109,6 +111,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         # `self.path` has lost repeated leading slashes.
         target = self.requestline.split()[1]
         request = Request(self.command, target, headers, self.rfile.read(int(headers.get("content-length", 0))))
+        request.address = self.client_address[0]
         owner.requests.append(request)
         outage = owner.outage
         if outage in ("refused", "silent"):
@@ -188,18 +191,24 @@ class DownloadHost(Server):
         # A link expires after this many seconds, or after this many requests.
         self.link_seconds, self.link_uses = 3600, 1 << 30
 
-    def link(self, content, etag):
-        """Returns a new link to the bytes that the function `content` returns."""
+    def link(self, content, etag, byte_range=None):
+        """Returns a new link to the bytes that the function `content` returns.
+
+        With `byte_range`, it serves only requests that have this Range header.
+        """
         signature, expires = f"signed{secrets.token_hex(12)}", time.time() + self.link_seconds
-        self.links[signature] = content, etag, expires, iter(range(self.link_uses))
+        self.links[signature] = content, etag, expires, iter(range(self.link_uses)), byte_range
         return f"{self.url}/objects/{etag}?Expires={int(expires)}&Signature={signature}"
 
     def download(self, request):
-        content, etag, expires, uses = self.links.get(request.query.get("Signature", [""])[0], (None, "", 0, None))
+        signature = request.query.get("Signature", [""])[0]
+        content, etag, expires, uses, byte_range = self.links.get(signature, (None, "", 0, None, None))
         if "authorization" in request.headers:
             return Reply(400, {}, b"Only one auth mechanism allowed")
         if time.time() > expires or next(uses, None) is None:
             return Reply(403, {}, b"Request has expired")
+        if byte_range and request.headers.get("range") != byte_range:
+            return Reply(403, {}, b"Auth failed: invalid range")
         return file_reply(request, content(), {"ETag": f'"{etag}"'})
 
 

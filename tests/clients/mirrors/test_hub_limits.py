@@ -21,20 +21,6 @@ class Links(Case):
         self.hub = Hub(self.sandbox)
         self.files = random_model("links", 6 * PAGE)
 
-    def sign_links_for_their_range(self) -> None:
-        def sign(request: Request) -> Reply:
-            reply = self.hub.answer(request)
-            if reply.status == 302 and "range" in request.headers:
-                reply.headers["Location"] += f"&range={request.headers['range']}"
-            return reply
-
-        def download(request: Request) -> Reply:
-            wanted = [request.headers.get("range")]
-            return self.hub.downloads.download(request) if request.query.get("range", wanted) == wanted else Reply(403)
-
-        self.hub.intercept = sign
-        self.hub.downloads.answer = download
-
     def read_page(self, bucket: str, page: int) -> int:
         return fetch(
             self.cache.s3, f"/{bucket}/{KEY}", headers={"Range": f"bytes={page * PAGE + 9}-{page * PAGE + 9}"}
@@ -42,7 +28,6 @@ class Links(Case):
 
     def test_the_pages_of_a_file_share_one_link(self) -> None:
         commit = self.hub.add("acme/model", self.files | {"first.bin": bytes(3 * PAGE)}).refs["main"]
-        self.sign_links_for_their_range()
         web = f"{self.hub.url}/acme/model/resolve/main,origin-redirect-host={self.hub.downloads.address}"
         self.start(self.hub.bucket("hub", f"acme/model@{commit}"), f"--bucket=web={web},revalidate-after=never").wake()
         # The first pages from a web server find out that it has links.
