@@ -12,6 +12,7 @@ from typing import TypeVar
 from ._base import BATCH_WINDOW, BaseClient, Data, groups, several
 from ._buffers import Memory
 from ._native import Operation
+from ._settings import login_token
 from ._types import ObjectInfo, Page, WriteOptions
 
 T = TypeVar("T")
@@ -182,8 +183,10 @@ class Client(BaseClient):
 
     def _with_hub_token(self, token: str | bool | None) -> Client:
         """Returns a client with a token as huggingface_hub takes it, where False means none and True the usual one."""
-        if token is None or token is True:
+        if token is None or (token is True and self._sources.hf_token is not None):
             return self
+        if token is True:
+            token = login_token()
         client = copy.copy(self)
         client._sources = dataclasses.replace(self._sources, hf_token=token or "")
         return client

@@ -19,8 +19,6 @@ from ._settings import HUB, HUB_SCHEME, hub_token, mirror_url
 from ._source import Entry, Source
 from ._types import ObjectInfo, Page
 
-REFUSED = "access denied: check the name and the mirror's rules; a gated or private model requires your own HF_TOKEN"
-
 # The library holds a response in memory, and so limits it.
 _MAX_RANGE_BYTES = 32 << 20
 

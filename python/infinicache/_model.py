@@ -74,7 +74,7 @@ class Model:
             if not is_hub_url(name):
                 _suggest_hub(settings, path, error)
             elif isinstance(error, PermissionError):
-                raise PermissionError(errno.EACCES, _hub.REFUSED, name) from None
+                raise PermissionError(errno.EACCES, error.strerror, name) from None
             raise
         return cls(reader, ranks, ranks.once(lambda: find_tensors(reader, file)))
 

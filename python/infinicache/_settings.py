@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
+import importlib
 import os
 import re
 from collections.abc import Mapping
@@ -67,14 +69,24 @@ def mirror_url(sources: Sources) -> str | None:
 
 
 def hub_token(sources: Sources) -> str | None:
-    """Returns the token that huggingface_hub would use."""
+    """Returns the token that huggingface_hub would send."""
     if sources.hf_token is not None:
         return sources.hf_token or None
+    is_disabled = (variable("HF_HUB_DISABLE_IMPLICIT_TOKEN") or "").upper() in ("1", "ON", "YES", "TRUE")
+    return None if is_disabled else login_token()
+
+
+def login_token() -> str | None:
+    """Returns the token in `HF_TOKEN`, or else that of `hf auth login`."""
     if token := variable("HF_TOKEN") or variable("HUGGING_FACE_HUB_TOKEN"):
         return token
     home = variable("HF_HOME") or f"{variable('XDG_CACHE_HOME') or '~/.cache'}/huggingface"
+    file = Path(os.path.expanduser(variable("HF_TOKEN_PATH") or f"{home}/token"))
+    with contextlib.suppress(OSError, ImportError):
+        if b"refresh_token" in file.with_name("stored_tokens").read_bytes():
+            # This renews a token that expires soon, and rewrites its file.
+            importlib.import_module("huggingface_hub").get_token()
     try:
-        file = Path(os.path.expanduser(variable("HF_TOKEN_PATH") or f"{home}/token"))
         return file.read_text("utf-8-sig").strip() or None
     except OSError:
         return None

@@ -113,7 +113,12 @@ fn client_api_list_is_up_to_date() {
         .iter()
         .filter(|(name, _)| name.starts_with("client::"));
     let sources = files.map(|(_, file)| fs::read_to_string(file).unwrap());
-    let all: BTreeSet<String> = sources.flat_map(|source| items(&source)).collect();
+    let mut all: BTreeSet<String> = sources.flat_map(|source| items(&source)).collect();
+    // The client re-exports this one type of another crate.
+    let names = items(&fs::read_to_string(&modules["hub::name"]).unwrap());
+    let is_about_it =
+        |item: &String| item.starts_with("Repository:") || item.ends_with(" Repository");
+    all.extend(names.into_iter().filter(is_about_it));
     let listed = all.iter().filter(|item| !is_hidden(item, &all));
     let list: String = listed.map(|item| format!("{item}\n")).collect();
     let file = root().join("crates/client/api.txt");

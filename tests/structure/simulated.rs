@@ -81,6 +81,7 @@ fn simulated_crates_are_deterministic() {
         "engine",
         "front",
         "http",
+        "hub",
         "maintenance",
         "membership",
         "node",
@@ -96,6 +97,7 @@ fn simulated_crates_are_deterministic() {
         "s3",
         "tiers",
         "transfers",
+        "web",
         "write-back",
     ] {
         scan(roots[name].parent().unwrap(), &mut found);

@@ -11,17 +11,20 @@ use std::{
     env, fmt,
     path::{Path, PathBuf},
     slice,
+    sync::LazyLock,
     time::Duration,
 };
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
+use hyper::header::HeaderValue;
 use infinicache_client::{
     BucketClient, BucketOptions, Client, ClientOptions, ErrorKind, directory::DirectoryOptions,
 };
 use infinicache_daemon::{parse_duration, read_secret_file};
 use infinicache_engine::Error;
 use infinicache_host::text::unquote;
+use infinicache_hub::{WaitObserver, login};
 use infinicache_mirror::warm::{Logins, WarmError, Warmer};
 use infinicache_remote::{Address, Login, ProxySet};
 use infinicache_wire::LinkEncryption;
@@ -31,6 +34,7 @@ use self::{
     runtime::run,
     server::{DEFAULT_SERVER, Server},
 };
+use crate::exit::{self, ExitReason};
 
 /// Buffer memory for values in transit, in bytes. It holds several stripes of any common code, so
 /// that two can always be in flight.
@@ -242,7 +246,8 @@ impl Servers {
     ///
     /// If the CA file is invalid.
     pub fn buckets_with(&self, options: BucketOptions) -> Result<BucketClient> {
-        let mut options = options.deadline(self.timeout).require_cache();
+        let options = options.deadline(self.timeout).require_cache();
+        let mut options = options.on_rate_limit(|message, _| exit::notice(message));
         if let Some(file) = &self.ca_file {
             options = options.authorities(file);
         }
@@ -267,7 +272,7 @@ impl Servers {
         client.mirror_url().await.context("cannot find the mirror")
     }
 
-    /// Returns the options for an `hf://` source: the mirror, and the token in `HF_TOKEN`.
+    /// Returns the options for an `hf://` source: the mirror, and the user's token.
     ///
     /// # Errors
     ///
@@ -289,7 +294,8 @@ impl Servers {
     pub fn warmer(&self, url: &str, logins: Logins) -> Result<Warmer, WarmError> {
         let bundle = env::var_os("AWS_CA_BUNDLE").filter(|file| !file.is_empty());
         let authorities = self.ca_file.clone().or(bundle.map(PathBuf::from));
-        Warmer::with_authorities(url, logins, authorities.as_deref())
+        let observer = WaitObserver::new(|message, _| exit::notice(message));
+        Warmer::new(url, logins, authorities.as_deref(), observer)
     }
 
     /// Returns the flags for the cache whose mirror is at `url`: the given address, or else that URL.
@@ -354,14 +360,27 @@ impl Servers {
     }
 }
 
-/// Returns the token in `HF_TOKEN`, which may have quotes or start with `Bearer`.
+/// Returns the user's token for the hub, which is looked up once.
 pub fn hub_token() -> Option<String> {
-    let value = env::var("HF_TOKEN").ok()?;
-    let token = match unquote(&value).split_once(' ') {
-        Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => token.trim(),
-        _ => unquote(&value),
+    static TOKEN: LazyLock<Option<String>> = LazyLock::new(login::token);
+    TOKEN.clone()
+}
+
+/// Returns the `Authorization` header for that token.
+///
+/// # Errors
+///
+/// If the token is invalid. The error does not repeat it.
+pub fn hub_login() -> Result<Option<HeaderValue>> {
+    let Some(token) = hub_token() else {
+        return Ok(None);
     };
-    (!token.is_empty()).then(|| token.to_owned())
+    let invalid = "HF_TOKEN: expected a token on one line, there or in the file of `hf auth login`";
+    ensure!(
+        token.bytes().all(|byte| byte.is_ascii_graphic()),
+        ExitReason::Invalid(invalid.into())
+    );
+    Ok(Some(format!("Bearer {token}").try_into()?))
 }
 
 /// Reads a password from `file`, without trailing white space.

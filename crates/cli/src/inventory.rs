@@ -1,7 +1,6 @@
 //! Asks a cache what it holds, through the port that the caller's credentials open.
 
 use anyhow::{Context, Result};
-use hyper::header::HeaderValue;
 use infinicache_client::{
     BucketClient, Client, Error, ErrorKind, Name,
     inventory::{Eviction, Inventory, Usage},
@@ -11,9 +10,8 @@ use infinicache_wire::contents::Contents;
 use tokio::time;
 
 use crate::{
-    connect::{Servers, hub_token},
-    exit::{self, ExitReason},
-    human,
+    connect::{Servers, hub_login, hub_token},
+    exit, human,
     key::Key,
 };
 
@@ -126,7 +124,7 @@ pub async fn cached(servers: &Servers, name: &[u8]) -> Result<Inventory> {
 ///
 /// # Errors
 ///
-/// [`ExitReason::Invalid`] if it is.
+/// [`ExitReason::Invalid`](exit::ExitReason::Invalid) if it is.
 pub fn check_name(name: &Key) -> Result<()> {
     if name.as_ref().eq_ignore_ascii_case(HUB_SCHEME.as_bytes()) {
         return Ok(());
@@ -142,16 +140,14 @@ pub fn token_hint(name: &[u8]) -> &'static str {
     ""
 }
 
-/// Returns a client of the mirror that sends `HF_TOKEN`.
+/// Returns a client of the mirror that sends the user's token.
 ///
 /// # Errors
 ///
 /// If the mirror is unknown, or the token is invalid.
 pub async fn mirror(servers: &Servers) -> Result<Warmer> {
-    let header = hub_token().map(|token| HeaderValue::try_from(format!("Bearer {token}")));
-    let invalid = |_| ExitReason::Invalid("HF_TOKEN: expected a token on one line".into());
     let logins = Logins {
-        hub: header.transpose().map_err(invalid)?,
+        hub: hub_login()?,
         registry: None,
     };
     Ok(servers.warmer(&servers.mirror_url().await?, logins)?)

@@ -10,7 +10,7 @@ use crate::connect::Servers;
 
 /// Returns the whole repository, with `options` narrowed to the file, directory or pattern that its path names.
 ///
-/// This needs only the listing that `warm` has left in the mirror, and so works while the hub is down.
+/// Only that path is listed, or for a pattern the directory before its first `*`.
 ///
 /// # Errors
 ///

@@ -1,8 +1,11 @@
 //! The client's error type.
 
-use std::{borrow::Cow, error, fmt, io};
+use std::{borrow::Cow, error, fmt, io, time::Duration};
 
+use http::{HeaderMap, StatusCode};
 use infinicache_engine::{Error as EngineError, Refusal};
+use infinicache_hub as hub;
+use infinicache_web::rate_limit::requested_wait;
 
 /// An error from a cache operation.
 ///
@@ -15,6 +18,8 @@ pub struct Error {
     kind: ErrorKind,
     text: Message,
     source: Option<Cause>,
+    /// The seconds until the end of the hub's rate limit, if that has refused the request.
+    rate_limit: Option<u32>,
 }
 
 /// The text of an error. A `Cow` cannot be part of a pattern.
@@ -119,8 +124,12 @@ impl Error {
             Cow::Borrowed(text) => Message::Constant(text),
             Cow::Owned(text) => Message::Formatted(text),
         };
-        let source = None;
-        Self { kind, text, source }
+        Self {
+            kind,
+            text,
+            source: None,
+            rate_limit: None,
+        }
     }
 
     pub(crate) fn with_source(kind: ErrorKind, text: String, source: io::Error) -> Self {
@@ -140,11 +149,45 @@ impl Error {
         Self { kind, ..self }
     }
 
+    /// Returns the error for a hub's or a mirror's response that is no success.
+    pub(crate) fn from_hub(server: &str, status: StatusCode, headers: &HeaderMap) -> Self {
+        Self::from_refusal(server, &hub::Refusal::of(status, headers))
+            .with_rate_limit(status, headers)
+    }
+
+    pub(crate) fn from_refusal(server: &str, refusal: &hub::Refusal) -> Self {
+        let (kind, advice) = match refusal.status.as_u16() {
+            // A hub says the same of a repository that does not exist.
+            401 | 403 => (
+                ErrorKind::Unauthorized,
+                "; access denied: check the name and the mirror's rules; a gated or private model requires your own HF_TOKEN",
+            ),
+            404 => (ErrorKind::NotFound, ""),
+            429 | 500.. => (ErrorKind::Unreachable, ""),
+            _ => (ErrorKind::Protocol, ""),
+        };
+        Self::new(kind, format!("{server} replied {refusal}{advice}"))
+    }
+
+    /// Adds the wait that a response asks for. A gateway reports its hub's limit with a 503, which S3 clients retry.
+    pub(crate) fn with_rate_limit(self, status: StatusCode, headers: &HeaderMap) -> Self {
+        let is_limit = status == StatusCode::TOO_MANY_REQUESTS || headers.contains_key("ratelimit");
+        let wait = requested_wait(status, headers).filter(|_| is_limit);
+        let rate_limit = wait.map(|wait| wait.as_secs_f64().ceil() as u32);
+        Self { rate_limit, ..self }
+    }
+
+    pub(crate) fn rate_limit(&self) -> Option<Duration> {
+        self.rate_limit
+            .map(|seconds| Duration::from_secs(seconds.into()))
+    }
+
     const fn constant(kind: ErrorKind, text: &'static str) -> Self {
         Self {
             kind,
             text: Message::Constant(text),
             source: None,
+            rate_limit: None,
         }
     }
 

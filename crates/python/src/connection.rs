@@ -145,6 +145,7 @@ impl Connection {
         let mut options = BucketOptions::default()
             .budget(BUDGET_BYTES)
             .on_other_server(slow_path::record_other_server)
+            .on_rate_limit(|message, _| slow_path::record_message(message))
             .deadline(timeout)
             .failover_wait(timeout.min(MAX_FAILOVER_WAIT));
         if let Some((id, secret)) = access_key {

@@ -80,7 +80,7 @@ impl Operation {
             let waiting = async { time::timeout(SIGNAL_INTERVAL, &mut task.handle).await };
             match py.detach(|| task.runtime.block_on(waiting)) {
                 Ok(joined) => return joined.map_err(|it| PyRuntimeError::new_err(it.to_string())),
-                Err(_) => py.check_signals()?,
+                Err(_) => py.check_signals().and_then(|()| slow_path::warn(py))?,
             }
         }
     }
@@ -103,6 +103,7 @@ impl Operation {
 
     /// Returns whether the request has ended, after waiting for that up to `timeout_ms`.
     fn poll(&mut self, py: Python<'_>, timeout_ms: u64) -> PyResult<bool> {
+        slow_path::warn(py)?;
         let Task { runtime, ended, .. } = self.task.get()?;
         let timeout = Duration::from_millis(timeout_ms);
         let waiting = async { time::timeout(timeout, ended.changed()).await };

@@ -1,4 +1,5 @@
-//! Warns once in each process if it cannot reach the nodes, and once for each client that reaches no cache at all.
+//! Warns once in each process if it cannot reach the nodes, once for each client that reaches no cache at all, and
+//! whenever a client begins to wait for the end of a hub's rate limit.
 
 use std::{
     ffi::{CStr, CString},
@@ -17,13 +18,17 @@ const WARNING: &CStr = c"infinicache cannot reach the cache's nodes, so all byte
 static IS_SLOW: AtomicBool = AtomicBool::new(false);
 static HAS_WARNED: AtomicBool = AtomicBool::new(false);
 
-/// The messages about other servers that Python has not seen yet.
-static OTHER_SERVERS: Mutex<Vec<CString>> = Mutex::new(Vec::new());
+/// The messages that Python has not seen yet. Each operation that a thread waits for takes them.
+static MESSAGES: Mutex<Vec<CString>> = Mutex::new(Vec::new());
 
 /// Records that a client's server is no cache. It needs no GIL.
 pub(crate) fn record_other_server(message: &str) {
-    let message = format!("{message}; this client bypasses the cache");
-    if let Some(mut due) = OTHER_SERVERS.try_lock_for(Duration::from_millis(100)) {
+    record_message(&format!("{message}; this client bypasses the cache"));
+}
+
+/// Records any other warning. It needs no GIL.
+pub(crate) fn record_message(message: &str) {
+    if let Some(mut due) = MESSAGES.try_lock_for(Duration::from_millis(100)) {
         due.extend(CString::new(message));
     }
 }
@@ -42,7 +47,7 @@ pub(crate) fn record(found_nodes_unreachable: bool) {
 /// Issues the warnings that are due.
 pub(crate) fn warn(py: Python<'_>) -> PyResult<()> {
     // A forked process inherits the lock in any state, so it must not wait for it.
-    let messages = OTHER_SERVERS.try_lock().map(|mut due| mem::take(&mut *due));
+    let messages = MESSAGES.try_lock().map(|mut due| mem::take(&mut *due));
     for message in messages.unwrap_or_default() {
         PyErr::warn(py, &py.get_type::<PyRuntimeWarning>(), &message, 1)?;
     }

@@ -88,7 +88,7 @@ class Copies(VolumeCase):
 
         # Now it fills up after the room was reserved.
         def fill(request):
-            if request.method == "GET" and request.path.endswith(".safetensors") and not filler.exists():
+            if request.path.endswith(".safetensors") and not filler.exists():
                 filler.write_bytes(bytes(6 * MIB))
 
         self.hub.intercept = fill

@@ -24,7 +24,7 @@ class Crashes(VolumeCase):
         self.host.start()
         self.assert_same(volume.publish().read(), self.files)
         # Only the cache can authorize a new pod.
-        self.assert_refused(self.volume(), "^Unavailable: the cache is unavailable")
+        self.assert_refused(self.volume(), "^Unavailable: the cache or its origin has failed")
         volume.unpublish()
         self.assert_only_unused_files_remain()
 

@@ -195,14 +195,27 @@ impl TlsClient {
     ///
     /// Fails if the file is unreadable or no CA certificate is found.
     pub fn new(authorities: Option<&Path>) -> io::Result<Self> {
-        let roots = match authorities {
-            Some(file) => roots(file, &read(file)?)?,
-            None => {
-                let mut roots = RootCertStore::empty();
-                roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-                roots
-            }
-        };
+        match authorities {
+            Some(file) => Self::trusting(roots(file, &read(file)?)?),
+            None => Self::with_system(None),
+        }
+    }
+
+    /// Creates a client that trusts the system's CAs, and those that can be read from the file `further`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no CA certificate is found.
+    pub fn with_system(further: Option<&Path>) -> io::Result<Self> {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        roots.add_parsable_certificates(
+            rustls_native_certs::load_certs_from_paths(further, None).certs,
+        );
+        Self::trusting(roots)
+    }
+
+    fn trusting(roots: RootCertStore) -> io::Result<Self> {
         if roots.is_empty() {
             return Err(io::Error::other(
                 "no trusted CA certificates found on this system",

@@ -1,7 +1,7 @@
 //! What released programs left on a client's host: fetched directories, and a store of volumes.
 //!
 //! New volumes must also reuse the files of that store. A mount needs privileges, so the plug-in's
-//! own tests check that, in `preparation/compat.rs`.
+//! own tests check that, in `preparation/tests.rs`.
 
 mod archive;
 

@@ -1,6 +1,11 @@
 //! Connects to a port, and asks what serves it. No request has credentials.
 
-use std::{io, path::PathBuf, sync::OnceLock, time::Duration};
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::OnceLock,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use http::{HeaderMap, Request, StatusCode, header};
@@ -85,6 +90,15 @@ impl Server {
     }
 }
 
+/// Returns a client that trusts the CA certificates in `authorities`, or else those of the system and the environment.
+pub(crate) fn tls_client(authorities: Option<&Path>) -> Result<TlsClient, String> {
+    let client = match authorities {
+        Some(_) => TlsClient::new(authorities),
+        None => TlsClient::with_system(infinicache_web::ca_bundle().as_deref()),
+    };
+    client.map_err(|error| error.to_string())
+}
+
 /// Opens connections.
 #[derive(Debug)]
 pub(crate) struct Dialer {
@@ -105,7 +119,7 @@ impl Dialer {
 
     /// Returns the TLS client. The first call reads the CA certificates.
     pub(crate) fn tls(&self) -> Result<&TlsClient, Error> {
-        let new = || TlsClient::new(self.authorities.as_deref()).map_err(|it| it.to_string());
+        let new = || tls_client(self.authorities.as_deref());
         let tls = self.tls.get_or_init(new).as_ref();
         tls.map_err(|text| Error::new(ErrorKind::InvalidInput, text.clone()))
     }

@@ -144,7 +144,7 @@ impl Gateways {
     }
 
     pub(super) fn retry(&self) -> Retry {
-        Retry::new(self.options.failover_wait)
+        self.options.retry()
     }
 
     /// Sends a request that changes nothing, with retries. Returns its headers and its document.

@@ -2,9 +2,11 @@
 
 use std::{collections::BTreeMap, fmt, path::PathBuf, time::Duration};
 
+use infinicache_hub::WaitObserver;
 use infinicache_wire::write_back::ORDER_HEADER;
 use tracing::warn;
 
+use super::retry::Retry;
 use crate::{
     address::variables::{HUB_ENDPOINT, MIRROR_URL, Variables},
     error::{Error, ErrorKind},
@@ -28,6 +30,7 @@ pub struct BucketOptions {
     pub(super) is_for_mirror: bool,
     pub(super) requires_cache: bool,
     pub(super) on_other_server: fn(&str),
+    on_rate_limit: WaitObserver,
     /// False if the client must not go where a server sends it.
     pub(crate) follows_servers: bool,
     pub(super) node_port: Option<u16>,
@@ -71,6 +74,9 @@ impl Default for BucketOptions {
             is_for_mirror: false,
             requires_cache: false,
             on_other_server: |message| warn!(event = "not_a_cache", "{message}"),
+            on_rate_limit: WaitObserver::new(|message, _| {
+                warn!(event = "rate_limited", "{message}");
+            }),
             follows_servers: true,
             node_port: None,
         }
@@ -198,6 +204,22 @@ impl BucketOptions {
     pub fn on_other_server(mut self, warn: fn(&str)) -> Self {
         self.on_other_server = warn;
         self
+    }
+
+    /// Sets the function that gets a message and the duration when reads begin to wait for the end of a hub's rate
+    /// limit. Each read waits for up to 15 minutes. The function must not block. By default, the message is a
+    /// `tracing` warning.
+    pub fn on_rate_limit(
+        mut self,
+        report: impl Fn(&str, Duration) + Send + Sync + 'static,
+    ) -> Self {
+        self.on_rate_limit = WaitObserver::new(report);
+        self
+    }
+
+    /// Returns the retries of a new request.
+    pub(crate) fn retry(&self) -> Retry {
+        Retry::new(self.failover_wait).waiting_for_limits(&self.on_rate_limit)
     }
 
     /// Returns the options for the same cache's mirror, which must not get the access key.

@@ -56,7 +56,15 @@ impl Response {
             return Ok(self);
         }
         let document = self.rest().await.unwrap_or_default();
-        let error = documents::error(self.status.as_u16(), &document);
+        // Only a mirror sends this header. Its missing files are like those of a bucket.
+        let error = if self.headers.contains_key("x-error-message")
+            && self.status != StatusCode::NOT_FOUND
+        {
+            Error::from_hub("the mirror", self.status, &self.headers)
+        } else {
+            documents::error(self.status.as_u16(), &document)
+                .with_rate_limit(self.status, &self.headers)
+        };
         Err(match self.other_server {
             Some(message) => error.context(format_args!("{message}; it replied")),
             None => error,

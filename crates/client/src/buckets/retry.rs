@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use infinicache_host::{backoff::Backoff, clock, random};
+use infinicache_hub::{RateLimitWait, WaitObserver};
 use tokio::time;
 
 use crate::error::{Error, ErrorKind};
@@ -16,6 +17,8 @@ pub(crate) struct Retry {
     failures: u32,
     /// True if one of them may have taken effect.
     is_in_doubt: bool,
+    /// `None` if the request does not wait for the end of a rate limit.
+    rate_limit: Option<(RateLimitWait, WaitObserver)>,
 }
 
 impl Retry {
@@ -26,13 +29,28 @@ impl Retry {
             first_failure: None,
             failures: 0,
             is_in_doubt: false,
+            rate_limit: None,
         }
+    }
+
+    /// Also allows waiting for the end of a hub's rate limit, which `observer` then learns.
+    pub(crate) fn waiting_for_limits(self, observer: &WaitObserver) -> Self {
+        let rate_limit = Some((RateLimitWait::default(), observer.clone()));
+        Self { rate_limit, ..self }
     }
 
     /// Waits before the next attempt, or returns the final error.
     pub(crate) async fn after(&mut self, error: Error) -> Result<(), Error> {
         let is_in_doubt = error.kind() == ErrorKind::OutcomeUnknown;
         self.is_in_doubt |= is_in_doubt;
+        if let (Some(stated), Some((waits, observer))) = (error.rate_limit(), &mut self.rate_limit)
+            && !self.is_in_doubt
+        {
+            // The server is up, so a later failure gets all of its retries.
+            self.first_failure = None;
+            let waited = waits.wait(stated, observer).await;
+            return waited.map_err(|reason| error.context(format_args!("{reason}")));
+        }
         let now = clock::now();
         if !error.is_retryable() || now - *self.first_failure.get_or_insert(now) >= self.wait {
             // For example, a condition may have failed because an earlier attempt succeeded.

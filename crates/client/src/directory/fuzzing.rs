@@ -9,7 +9,6 @@ use std::{
 use infinicache_wire::ports::Ports;
 
 use super::{
-    hub::next_query,
     manifest::FileEntry,
     name::{Name, is_relative_path},
     patterns::{Pattern, Patterns},
@@ -29,7 +28,6 @@ pub fn check(text: &str) {
         check_name(line);
         check_pattern(line);
         check_address(line);
-        assert!(next_query(line).is_none_or(|query| line.contains(query)));
         let mut name = line;
         for file in [INDEX, MANIFEST] {
             if let Some(commit) = CommitFile::parse(file, line.as_bytes()) {
@@ -96,7 +94,12 @@ fn check_pattern(text: &str) {
             include: vec![Pattern::new(pattern)],
             exclude: Vec::new(),
         };
-        patterns.selects(name)
+        let is_selected = patterns.selects(name);
+        // A listing of the scope has every selected file. Only patterns take a backslash for a slash.
+        let scope = patterns.scope();
+        let is_listed = scope.is_empty() || format!("{name}/").starts_with(&format!("{scope}/"));
+        assert!(!is_selected || is_listed || name.contains('\\'));
+        is_selected
     };
     let escape = |character| match character {
         '*' | '?' | '[' => format!("[{character}]"),
@@ -112,7 +115,7 @@ fn check_pattern(text: &str) {
 mod tests {
     use proptest::{collection::vec, prelude::*, sample::select, test_runner::RngSeed};
 
-    const PIECES: [&str; 23] = [
+    const PIECES: [&str; 22] = [
         "\n",
         "\ns3://",
         "\nhf://",
@@ -129,7 +132,6 @@ mod tests {
         "-",
         "datasets",
         "refs/pr",
-        "<a?b>; next",
         ".spare/",
         ".requires-manifest",
         "model-0123456789ab-1-of-1.safetensors",

@@ -1,60 +1,31 @@
-//! The API of a Hugging Face hub, or of its mirror.
+//! The files of a repository at a Hugging Face hub, or at its mirror.
 
-use std::{collections::BTreeMap, ops::Range, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    ops::Range,
+    sync::{Arc, atomic::AtomicBool},
+};
 
+use async_trait::async_trait;
 use bytes::Bytes;
-use http::{Method, Uri};
+use http::{Method, StatusCode, Uri};
+use infinicache_hub::{self as hub, Entry, EntryKind, Repository, Revision};
 use infinicache_sigv4::IN_PATH;
+use infinicache_web::link::{DownloadLink, Handling, RangeRequests, RequestError};
 use parking_lot::Mutex;
-use percent_encoding::{AsciiSet, utf8_percent_encode};
-use serde::Deserialize;
+use percent_encoding::utf8_percent_encode;
 
 use super::{
     manifest::{Digest, FileEntry, check_count, is_hex},
-    name::Repository,
-    web::{Fetched, Web, invalid},
+    web::{Fetched, Stop, Web, invalid},
 };
 use crate::error::Error;
 
-const IN_SEGMENT: &AsciiSet = &IN_PATH.add(b'/');
-
-/// The query of `infinicache warm` and `hf download`, so that a mirror has the response while its hub is down.
-const TREE_QUERY: &str = "recursive=true&expand=false";
-
-type Link = Arc<tokio::sync::Mutex<Option<Uri>>>;
-
 pub(super) struct Hub {
     web: Web,
-    /// Where each file that has been read is downloaded from. A hub limits the requests for these links.
-    links: Mutex<BTreeMap<String, Link>>,
-}
-
-#[derive(Deserialize)]
-struct Description {
-    sha: String,
-    siblings: Vec<Sibling>,
-}
-
-#[derive(Deserialize)]
-struct Sibling {
-    rfilename: String,
-}
-
-#[derive(Deserialize)]
-struct TreeEntry {
-    #[serde(rename = "type")]
-    kind: String,
-    path: String,
-    #[serde(default)]
-    size: u64,
-    #[serde(default)]
-    oid: String,
-    lfs: Option<LargeFile>,
-}
-
-#[derive(Deserialize)]
-struct LargeFile {
-    oid: String,
+    /// The link of each file that has been read in parts.
+    links: Mutex<BTreeMap<String, Arc<DownloadLink<Uri>>>>,
+    expects_link: Arc<AtomicBool>,
 }
 
 impl Hub {
@@ -62,134 +33,167 @@ impl Hub {
         Self {
             web,
             links: Mutex::default(),
+            expects_link: Arc::new(AtomicBool::new(true)),
         }
     }
 
-    async fn get(&self, target: &str) -> Result<Fetched, Error> {
-        let url = self.web.url_of(target).await?;
-        self.web.request(Method::GET, &url, None).await
+    pub(super) async fn revision(&self, at: &Repository) -> Result<Revision, Error> {
+        hub::revision(&self.web, at).await
     }
 
-    /// Returns the commit that the revision names now, and the paths of its files.
-    pub(super) async fn commit(&self, at: &Repository) -> Result<(String, Vec<String>), Error> {
-        let revision = utf8_percent_encode(&at.revision, IN_SEGMENT);
-        let target = format!("api/{}/{}/revision/{revision}", at.kind, at.id);
-        match serde_json::from_slice(&self.get(&target).await?.body) {
-            Ok(Description { sha, siblings }) if is_hex(&sha, 40) => {
-                Ok((sha, siblings.into_iter().map(|it| it.rfilename).collect()))
-            }
-            _ => Err(invalid("it describes no commit")),
-        }
-    }
-
-    /// Returns all files below the repository's path.
+    /// Returns the files at or below `scope`, which is a path within the directory that `at` names.
     pub(super) async fn list(
         &self,
         at: &Repository,
-        commit: &str,
+        revision: &Revision,
+        scope: &str,
     ) -> Result<Vec<FileEntry>, Error> {
-        let mut tree = format!("api/{}/{}/tree/{commit}", at.kind, at.id);
-        if !at.path.is_empty() {
-            tree = format!("{tree}/{}", utf8_percent_encode(&at.path, IN_SEGMENT));
-        }
         let mut files = Vec::new();
-        let mut listed = 0;
-        let mut query = TREE_QUERY.to_owned();
-        loop {
-            let page = self.get(&format!("{tree}?{query}")).await?;
-            let entries: Vec<TreeEntry> =
-                serde_json::from_slice(&page.body).map_err(|_| invalid("it lists no files"))?;
-            // Counting an empty page too ends a listing whose links form a circle.
-            listed += entries.len().max(1);
-            check_count(listed)?;
-            files.extend(
-                entries
-                    .into_iter()
-                    .filter_map(|it| it.into_file(at, commit)),
-            );
-            // Only the query is used, because a server behind a proxy may not know its own address.
-            match page.header("link").and_then(next_query) {
-                Some(next) => query = next.to_owned(),
-                None => return Ok(files),
-            }
+        let add = |entry| {
+            files.extend(file_of(entry, at, &revision.commit));
+            check_count(files.len())
+        };
+        hub::files(&self.web, at, revision, &join(&at.path, scope), add).await?;
+        Ok(files)
+    }
+
+    /// Fails unless the caller may download `file`.
+    pub(super) async fn check_access(&self, file: &FileEntry) -> Result<(), Error> {
+        let url = self.url_of(&file.path).await?;
+        let response = self
+            .web
+            .request(Method::HEAD, &url, None, Stop::AtLink)
+            .await?;
+        if response.status.is_client_error() {
+            return Err(response.to_error());
         }
+        Ok(())
     }
 
-    /// Fails unless the caller may download `path`.
-    pub(super) async fn check_access(&self, path: &str) -> Result<(), Error> {
-        let url = self.url_of_file(path).await?;
-        self.web.request(Method::HEAD, &url, None).await.map(drop)
-    }
-
-    async fn url_of_file(&self, path: &str) -> Result<Uri, Error> {
-        let target = utf8_percent_encode(path, IN_PATH).to_string();
+    async fn url_of(&self, path: &str) -> Result<Uri, Error> {
+        let target = format!("/{}", utf8_percent_encode(path, IN_PATH));
         self.web.url_of(&target).await
     }
 
     /// Returns a range of a file, which must not be empty.
-    pub(super) async fn read(&self, path: &str, range: Range<u64>) -> Result<Bytes, Error> {
-        let header = format!("bytes={}-{}", range.start, range.end - 1);
-        let link = self
-            .links
-            .lock()
-            .entry(path.to_owned())
-            .or_default()
-            .clone();
-        let mut expired = None;
-        let response = loop {
-            // The others wait while one request gets the link.
-            let mut known = link.lock().await;
-            let Some(url) = known.clone().filter(|url| Some(url) != expired.as_ref()) else {
-                let url = self.url_of_file(path).await?;
-                let response = self.web.request(Method::GET, &url, Some(&header)).await?;
-                *known = Some(response.url.clone());
-                break response;
-            };
-            drop(known);
-            match self.web.request(Method::GET, &url, Some(&header)).await {
-                Err(error) if !error.is_retryable() && expired.is_none() => expired = Some(url),
-                result => break result?,
-            }
+    pub(super) async fn read(&self, file: &FileEntry, range: Range<u64>) -> Result<Bytes, Error> {
+        let requests = FileRequests {
+            web: &self.web,
+            url: self.url_of(&file.path).await?,
+            header: format!("bytes={}-{}", range.start, range.end - 1),
+            is_whole: range == (0..file.size),
+            range,
         };
-        let sent = response.header("content-range").unwrap_or("bytes 0-");
-        if sent.starts_with(&format!("bytes {}-", range.start))
-            && response.body.len() as u64 == range.end - range.start
-        {
-            Ok(response.body)
+        let new = || Arc::new(DownloadLink::new(None, self.expects_link.clone()));
+        let link = if requests.is_whole {
+            new()
         } else {
-            Err(invalid("it does not have the requested range"))
+            self.links
+                .lock()
+                .entry(file.path.clone())
+                .or_insert_with(new)
+                .clone()
+        };
+        match link.open(&requests).await.map_err(|failure| failure.0)? {
+            response if requests.has_range(&response) => Ok(response.body),
+            response if response.status.is_success() => {
+                Err(invalid("it does not have the requested range"))
+            }
+            response => Err(response.to_error()),
         }
     }
 }
 
-impl TreeEntry {
-    fn into_file(self, at: &Repository, commit: &str) -> Option<FileEntry> {
-        if self.kind != "file" {
-            return None;
+/// The requests for one range of a file.
+struct FileRequests<'a> {
+    web: &'a Web,
+    url: Uri,
+    range: Range<u64>,
+    /// The value of `Range`.
+    header: String,
+    is_whole: bool,
+}
+
+#[async_trait]
+impl RangeRequests for FileRequests<'_> {
+    type Response = Fetched;
+    type Error = RequestFailure;
+    type Link = Uri;
+
+    async fn send_to_server(&self, _: bool) -> Result<Handling<Fetched, Uri>, RequestFailure> {
+        // A response is held whole, so this must not get the file's bytes. Where they are is a link like any other.
+        let response = self
+            .web
+            .request(Method::HEAD, &self.url, None, Stop::AtLink)
+            .await
+            .map_err(RequestFailure)?;
+        if response.status.is_client_error() {
+            return Ok(Handling::Responds(response, None));
         }
-        let name = match &*at.path {
-            "" => &self.path,
-            directory => self.path.strip_prefix(directory)?.strip_prefix('/')?,
-        };
-        let hash = self.lfs.as_ref().map_or(&self.oid, |large| &large.oid);
-        let digest = match self.lfs {
-            Some(_) if is_hex(hash, 64) => Some(Digest::Sha256(hash.clone())),
-            None if is_hex(hash, 40) => Some(Digest::GitBlob(hash.clone())),
+        Ok(Handling::Links(response.url))
+    }
+
+    async fn send_and_follow(&self) -> Result<(Fetched, Option<Uri>), RequestFailure> {
+        // A link that is requested with a range serves no other.
+        Ok((self.send_to_link(&self.url, true).await?, None))
+    }
+
+    async fn send_to_link(&self, link: &Uri, _: bool) -> Result<Fetched, RequestFailure> {
+        self.web
+            .request(Method::GET, link, Some(&self.header), Stop::AtEnd)
+            .await
+            .map_err(RequestFailure)
+    }
+
+    fn is_whole(&self) -> bool {
+        self.is_whole
+    }
+
+    fn status(response: &Fetched) -> StatusCode {
+        response.status
+    }
+
+    fn has_range(&self, response: &Fetched) -> bool {
+        let sent = response.header("content-range").unwrap_or("bytes 0-");
+        response.status.is_success()
+            && sent.starts_with(&format!("bytes {}-", self.range.start))
+            && response.body.len() as u64 == self.range.end - self.range.start
+    }
+}
+
+/// The error of such a request. The public type must not implement an internal trait.
+struct RequestFailure(Error);
+
+impl RequestError for RequestFailure {
+    fn is_throttled(&self) -> bool {
+        self.0.rate_limit().is_some()
+    }
+
+    fn is_transient(&self) -> bool {
+        self.0.is_retryable()
+    }
+}
+
+fn join(directory: &str, path: &str) -> String {
+    format!("{directory}/{path}").trim_matches('/').to_owned()
+}
+
+/// Returns `None` unless `entry` is within the directory that `at` names.
+fn file_of(entry: Entry, at: &Repository, commit: &str) -> Option<FileEntry> {
+    let name = match &*at.path {
+        "" => &entry.path,
+        directory => entry.path.strip_prefix(directory)?.strip_prefix('/')?,
+    };
+    let hash = entry.hash.unwrap_or_default();
+    Some(FileEntry {
+        name: name.to_owned(),
+        path: format!("{}/resolve/{commit}/{}", at.full_name(), entry.path),
+        size: entry.size,
+        etag: format!("\"{hash}\""),
+        digest: match entry.kind {
+            EntryKind::LargeFile if is_hex(&hash, 64) => Some(Digest::Sha256(hash)),
+            EntryKind::SmallFile if is_hex(&hash, 40) => Some(Digest::GitBlob(hash)),
             _ => None,
-        };
-        Some(FileEntry {
-            name: name.to_owned(),
-            path: format!("{}/resolve/{commit}/{}", at.full_name(), self.path),
-            size: self.size,
-            etag: format!("\"{hash}\""),
-            digest,
-        })
-    }
-}
-
-/// Returns the query of the next page in a `Link` header.
-pub(super) fn next_query(header: &str) -> Option<&str> {
-    let mut links = header.split('<').filter_map(|link| link.split_once('>'));
-    let (url, _) = links.find(|(_, parameters)| parameters.contains("next"))?;
-    Some(url.split_once('?')?.1)
+        },
+    })
 }

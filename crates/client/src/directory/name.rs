@@ -2,16 +2,13 @@
 
 use std::fmt;
 
-use percent_encoding::percent_decode_str;
+pub use infinicache_hub::Repository;
 
 use crate::error::{Error, ErrorKind};
 
 const HUB_SCHEME: &str = "hf://";
 const IMAGE_SCHEME: &str = "oci://";
 const BUCKET_SCHEMES: [&str; 2] = ["infinicache://", "s3://"];
-
-/// The hosts that a name has if it was copied from the public hub's address.
-const HUB_HOSTS: [&str; 2] = ["hf.co/", "huggingface.co/"];
 
 /// The name of something in a cache. Different spellings of one URL are equal.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,20 +30,6 @@ pub struct ObjectName {
     pub bucket: String,
     /// The key or prefix within the bucket, which is empty for the whole bucket.
     pub key: String,
-}
-
-/// A file or directory in a hub's repository. It displays as its `hf://` URL.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Repository {
-    /// `models`, `datasets` or `spaces`.
-    pub kind: &'static str,
-    /// `OWNER/NAME`, or only the name of an old repository.
-    pub id: String,
-    /// A branch, tag or commit, without percent-encoding.
-    pub revision: String,
-    /// The path within the repository, which is empty for the root.
-    pub path: String,
 }
 
 impl Name {
@@ -132,73 +115,6 @@ impl ObjectName {
 impl fmt::Display for ObjectName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.bucket, self.key)
-    }
-}
-
-impl Repository {
-    fn parse(text: &str) -> Option<Self> {
-        let mut after_host = HUB_HOSTS.iter().map(|host| strip_prefix(text, host));
-        let text = after_host.find_map(|rest| rest).unwrap_or(text);
-        let mut segments = Vec::from_iter(text.split('/'));
-        let kinds = ["models", "datasets", "spaces"].into_iter();
-        let mut stated = kinds.filter(|kind| kind.eq_ignore_ascii_case(segments[0]));
-        let kind = stated.next().filter(|_| segments.len() > 1);
-        if kind.is_some() {
-            segments.remove(0);
-        }
-        let has_owner = segments.len() > 1 && !segments[0].contains('@');
-        let (name, mut rest) = segments.split_at(if has_owner { 2 } else { 1 });
-        let name = name.join("/");
-        let (id, revision) = name.split_once('@').unwrap_or((&name, "main"));
-        let mut revision = percent_decode_str(revision)
-            .decode_utf8()
-            .ok()?
-            .into_owned();
-        // The hub's own clients accept these slashes without encoding.
-        if let ("refs", [group @ ("pr" | "convert"), member, after @ ..]) = (&*revision, rest) {
-            revision = format!("refs/{group}/{member}");
-            rest = after;
-        }
-        let path = rest.join("/");
-        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./".contains(&byte);
-        let is_valid = id.bytes().all(is_allowed)
-            && is_relative_path(id)
-            && is_relative_path(&revision)
-            && (rest.is_empty() || is_relative_path(&path));
-        is_valid.then(|| Self {
-            kind: kind.unwrap_or("models"),
-            id: id.to_owned(),
-            revision,
-            path,
-        })
-    }
-
-    /// Returns the name that URLs have, in which only models lack their kind.
-    pub fn full_name(&self) -> String {
-        match self.kind {
-            "models" => self.id.clone(),
-            kind => format!("{kind}/{}", self.id),
-        }
-    }
-
-    /// Returns the `hf://` URL of this path at `revision`.
-    pub fn url_at(&self, revision: &str) -> String {
-        let revision = revision.replace('%', "%25").replace('/', "%2F");
-        let separator = if self.path.is_empty() { "" } else { "/" };
-        let name = self.full_name();
-        format!("{HUB_SCHEME}{name}@{revision}{separator}{}", self.path)
-    }
-}
-
-impl fmt::Display for Repository {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let url = self.url_at(&self.revision);
-        // Without an owner, only the revision separates the name from the path.
-        if self.revision == "main" && (self.id.contains('/') || self.path.is_empty()) {
-            url.replacen("@main", "", 1).fmt(f)
-        } else {
-            url.fmt(f)
-        }
     }
 }
 

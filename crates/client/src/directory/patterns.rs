@@ -4,6 +4,8 @@
 
 use std::ops::RangeInclusive;
 
+use super::name::is_relative_path;
+
 /// The patterns to include and to exclude.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Patterns {
@@ -18,6 +20,25 @@ impl Patterns {
         let matches = |pattern: &Pattern| pattern.matches(&name);
         (self.include.is_empty() || self.include.iter().any(matches))
             && !self.exclude.iter().any(matches)
+    }
+
+    /// Returns the longest path that is, or is a parent of, every name that can be selected. It may be empty.
+    pub(super) fn scope(&self) -> String {
+        let common =
+            self.include
+                .iter()
+                .map(Pattern::fixed_segments)
+                .reduce(|mut common, other| {
+                    common.truncate(
+                        common
+                            .iter()
+                            .zip(&other)
+                            .take_while(|(a, b)| a == b)
+                            .count(),
+                    );
+                    common
+                });
+        common.unwrap_or_default().join("/")
     }
 }
 
@@ -65,6 +86,30 @@ impl Pattern {
             });
         }
         Self(tokens)
+    }
+
+    /// Returns the segments with which every match starts.
+    fn fixed_segments(&self) -> Vec<String> {
+        let literal = |token: &Token| match token {
+            Token::Class {
+                is_negated: false,
+                ranges,
+            } => match &ranges[..] {
+                [range] if range.start() == range.end() => Some(*range.start()),
+                _ => None,
+            },
+            _ => None,
+        };
+        let start = String::from_iter(self.0.iter().map_while(literal));
+        let fixed = if start.chars().count() == self.0.len() {
+            &start
+        } else {
+            start.rsplit_once('/').unwrap_or_default().0
+        };
+        let segments = fixed
+            .split('/')
+            .take_while(|segment| is_relative_path(segment));
+        segments.map(str::to_owned).collect()
     }
 
     /// Takes at most the product of the two lengths, because only the last star is ever extended.

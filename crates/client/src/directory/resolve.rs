@@ -57,13 +57,13 @@ impl Source {
                     "a bucket has no commits",
                 ));
             };
-            match hub.commit(repository).await {
-                Ok((hash, names)) => {
+            match hub.revision(repository).await {
+                Ok(revision) => {
                     return Ok(Commit {
                         repository: repository.full_name(),
-                        hash,
+                        names: revision.names().collect(),
+                        hash: revision.commit,
                         path: repository.path.clone(),
-                        names,
                         is_from_fallback,
                     });
                 }
@@ -104,13 +104,19 @@ impl Source {
     }
 
     async fn resolve_repository(&self, at: &Repository, hub: &Hub) -> Result<Manifest, Error> {
-        let (commit, _) = hub.commit(at).await?;
-        let mut files = hub.list(at, &commit).await?;
+        let revision = hub.revision(at).await?;
+        let scope = self.patterns().scope();
+        let mut files = hub.list(at, &revision, &scope).await?;
+        if files.is_empty() && !scope.is_empty() {
+            let text =
+                format!("the patterns select no file, because there is none at or below {scope:?}");
+            return Err(Error::new(ErrorKind::NotFound, text));
+        }
         files.sort_by(|one, other| one.name.cmp(&other.name));
-        let manifest = self.select(at.url_at(&commit), files, Vec::new())?;
+        let manifest = self.select(at.url_at(&revision.commit), files, Vec::new())?;
         // Everyone may list a gated repository and read its model card, so only another file proves access.
         if let Some(witness) = manifest.files.iter().max_by_key(|file| witness_rank(file)) {
-            hub.check_access(&witness.path).await?;
+            hub.check_access(witness).await?;
         }
         Ok(manifest)
     }

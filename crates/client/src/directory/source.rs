@@ -17,7 +17,7 @@ use super::{
     name::{Name, Repository},
     options::{DirectoryOptions, Event, Origin},
     patterns::Patterns,
-    web::{Role, Web, refused},
+    web::{Role, Web},
 };
 use crate::{
     buckets::handle::{Bucket, BucketClient},
@@ -144,7 +144,7 @@ impl Source {
             Place::Hub {
                 fallback: Some(hub),
                 ..
-            } => hub.read(&file.path, range).await,
+            } => hub.read(file, range).await,
             Place::Bucket {
                 fallback: Some(origin),
                 ..
@@ -237,7 +237,6 @@ impl Source {
             (Place::Bucket { .. }, ErrorKind::NotFound | ErrorKind::PreconditionFailed) => {
                 self.changed(file)
             }
-            (Place::Hub { .. }, ErrorKind::Unauthorized) => refused(),
             _ => error.context(format_args!("cannot read {:?}", file.name)),
         }
     }

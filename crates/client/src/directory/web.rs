@@ -10,7 +10,8 @@ use hyper_util::{
     client::proxy::matcher::{Intercept, Matcher},
     rt::TokioIo,
 };
-use infinicache_host::{backoff::Backoff, boxed, clock, random, task};
+use infinicache_host::{boxed, task};
+use infinicache_hub::{FileInfo, HubError, Response, Transport};
 use infinicache_socket::{Keepalive, Stream, maybe_tls::plain, tls::TlsClient};
 use parking_lot::Mutex;
 use tokio::{
@@ -21,8 +22,8 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
-    address::probe::{Api, Server, USER_AGENT},
-    buckets::{handle::BucketClient, retry::Retry},
+    address::probe::{Api, Server, USER_AGENT, tls_client},
+    buckets::handle::BucketClient,
     error::{Error, ErrorKind},
 };
 
@@ -34,19 +35,21 @@ const MAX_BODY_BYTES: usize = 64 << 20;
 /// The limit on the head of a proxy's response to CONNECT.
 const MAX_TUNNEL_HEAD_BYTES: usize = 16 << 10;
 
-/// How long one request waits for a rate limit to end. The public hub counts in windows of 300 s.
-const MAX_RATE_LIMIT_WAIT: Duration = Duration::from_secs(330);
-
-/// Added to the stated time, so that the 1,024 ranks of a job do not return together.
-const RATE_LIMIT_SPREAD: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(10));
-
 /// The kinds of servers.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
-    /// It has the cache's CA, is reached directly, and is not waited for, because there may be a fallback.
+    /// It has the cache's CA, and is reached directly.
     Mirror,
-    /// It has a public CA, may be behind `HTTPS_PROXY`, and is the last resort.
+    /// It has a public CA, and may be behind `HTTPS_PROXY`.
     Hub,
+}
+
+/// Where a chain of redirects ends.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stop {
+    /// At a hub's link to a large file, if there is one.
+    AtLink,
+    AtEnd,
 }
 
 /// A client of one server, and of those to which that redirects.
@@ -58,7 +61,6 @@ pub(super) struct Web {
     authorization: Option<HeaderValue>,
     authorities: Option<PathBuf>,
     deadline: Duration,
-    failover_wait: Duration,
     proxies: Matcher,
     tls: OnceLock<Result<TlsClient, String>>,
     /// At most one for each site and concurrent request.
@@ -93,7 +95,7 @@ struct Connection {
 
 /// A whole response.
 pub(super) struct Fetched {
-    /// The URL after all redirects.
+    /// The target of the last redirect, or else the URL of the request.
     pub(super) url: Uri,
     pub(super) status: StatusCode,
     pub(super) headers: HeaderMap,
@@ -125,22 +127,21 @@ impl Web {
             authorization: token.and_then(|token| format!("Bearer {token}").try_into().ok()),
             authorities,
             deadline: options.deadline,
-            failover_wait: options.failover_wait,
             proxies,
             tls: OnceLock::new(),
             idle: Mutex::default(),
         })
     }
 
-    /// Returns the URL of `target`, which is a percent-encoded path and query without the first slash.
+    /// Returns the URL of `target`, which is a percent-encoded absolute path and a query.
     pub(super) async fn url_of(&self, target: &str) -> Result<Uri, Error> {
         let base = self.base.get_or_try_init(|| self.find_mirror()).await?;
-        parse_url(&format!("{}/{target}", base.url))
+        parse_url(&format!("{}{target}", base.url))
             .ok_or_else(|| Error::new(ErrorKind::InvalidInput, "a name is too long for a URL"))
     }
 
     async fn find_mirror(&self) -> Result<Base, Error> {
-        let mut retry = Retry::new(self.failover_wait);
+        let mut retry = self.cache.options().retry();
         loop {
             match self.cache.mirror_url().await {
                 Ok(url) => return Base::parse(&url),
@@ -153,28 +154,24 @@ impl Web {
         }
     }
 
-    /// Returns a successful response.
+    /// Returns the first response that is not worth a retry. It follows redirects until `stop`.
     #[boxed]
     pub(super) async fn request(
         &self,
         method: Method,
         url: &Uri,
         range: Option<&str>,
+        stop: Stop,
     ) -> Result<Fetched, Error> {
-        let mut retry = Retry::new(self.failover_wait);
-        let give_up_at = clock::now() + MAX_RATE_LIMIT_WAIT;
-        let mut waits = 0;
+        let mut retry = self.cache.options().retry();
         loop {
-            let error = match Box::pin(self.follow(&method, url.clone(), range)).await {
+            let error = match Box::pin(self.follow(&method, url.clone(), range, stop)).await {
                 Ok(response) if response.status.is_success() => return Ok(response),
-                Ok(response) => match response.rate_limit() {
-                    Some(wait) if self.role == Role::Hub && clock::now() + wait < give_up_at => {
-                        let spread = RATE_LIMIT_SPREAD.jittered(waits, random::u32().unwrap_or(0));
-                        time::sleep(wait + spread).await;
-                        waits += 1;
-                        continue;
+                Ok(response) => match response.to_error() {
+                    error if error.is_retryable() || error.kind() == ErrorKind::InvalidInput => {
+                        error
                     }
-                    _ => response.to_error(),
+                    _ => return Ok(response),
                 },
                 Err(error) => error,
             };
@@ -182,7 +179,7 @@ impl Web {
                 .after(error)
                 .await
                 .map_err(|error| match (self.role, error.kind()) {
-                    (Role::Mirror, ErrorKind::Unreachable) => error.context(format_args!(
+                    (Role::Mirror, ErrorKind::Unreachable) if error.rate_limit().is_none() => error.context(format_args!(
                         "the mirror failed; check its URL, the cache's --mirror flag, and the hub"
                     )),
                     _ => error,
@@ -195,6 +192,7 @@ impl Web {
         method: &Method,
         mut url: Uri,
         range: Option<&str>,
+        stop: Stop,
     ) -> Result<Fetched, Error> {
         for _ in 0..=MAX_REDIRECTS {
             // The rest of a download's URL is a credential.
@@ -208,6 +206,9 @@ impl Web {
             url = join(&response.url, location).ok_or_else(|| invalid("a redirect has no URL"))?;
             if site_of(&url) != site && !self.cache.options().follows_servers {
                 return Err(invalid("it redirects to another server"));
+            }
+            if stop == Stop::AtLink && FileInfo::linked_size(&response.headers).is_some() {
+                return Ok(Fetched { url, ..response });
             }
         }
         Err(invalid("there are too many redirects"))
@@ -282,7 +283,7 @@ impl Web {
             if let Some(proxy) = &proxy {
                 open_tunnel(&mut stream, &address_of(url), proxy).await?;
             }
-            let new = || TlsClient::new(self.authorities.as_deref()).map_err(|it| it.to_string());
+            let new = || tls_client(self.authorities.as_deref());
             let tls = self.tls.get_or_init(new).clone();
             let host = url.host().unwrap_or_default();
             tls.map_err(io::Error::other)?.connect(stream, host).await?
@@ -325,20 +326,7 @@ impl Fetched {
         self.headers.get(name)?.to_str().ok()
     }
 
-    /// Returns the time until a rate limit ends, if this is a refusal that states one.
-    fn rate_limit(&self) -> Option<Duration> {
-        if self.status != StatusCode::TOO_MANY_REQUESTS {
-            return None;
-        }
-        let parameters = self.header("ratelimit").unwrap_or_default().split(';');
-        let mut stated = parameters
-            .filter_map(|parameter| parameter.trim().strip_prefix("t="))
-            .chain(self.header("retry-after"));
-        let seconds: u32 = stated.find_map(|text| text.trim().parse().ok())?;
-        Some(Duration::from_secs(seconds.into()))
-    }
-
-    fn to_error(&self) -> Error {
+    pub(super) fn to_error(&self) -> Error {
         let server = Server::of_response(0, self.status, &self.headers);
         if matches!(server, Server::Cache { api: Api::S3, .. }) {
             let text = format!(
@@ -347,28 +335,38 @@ impl Fetched {
             );
             return Error::new(ErrorKind::InvalidInput, text);
         }
-        let status = self.status.as_u16();
-        let kind = match status {
-            401 | 403 => return refused(),
-            404 => ErrorKind::NotFound,
-            429 | 500.. => ErrorKind::Unreachable,
-            _ => ErrorKind::Protocol,
-        };
-        let reason = self.header("x-error-message");
-        let reason = reason.or(self.status.canonical_reason()).unwrap_or("");
-        let text = format!(
-            "{} replied with status {status}: {reason}",
-            site_of(&self.url)
-        );
-        Error::new(kind, text)
+        Error::from_hub(&site_of(&self.url), self.status, &self.headers)
     }
 }
 
-/// Returns the error for a repository that the caller may not read. A hub says the same of one that does not exist.
-pub(super) fn refused() -> Error {
-    let text = "access denied: check the name and the mirror's rules; \
-                a gated or private model requires your own HF_TOKEN";
-    Error::new(ErrorKind::Unauthorized, text)
+impl Transport for Web {
+    type Error = Error;
+
+    async fn send(&self, method: Method, target: &str) -> Result<Response, Error> {
+        let url = self.url_of(target).await?;
+        let Fetched {
+            status,
+            headers,
+            body,
+            ..
+        } = self.request(method, &url, None, Stop::AtLink).await?;
+        Ok(Response {
+            status,
+            headers,
+            body,
+        })
+    }
+
+    fn convert(&self, error: HubError) -> Error {
+        match error {
+            HubError::Refused(refusal) => Error::from_refusal(
+                self.base.get().map_or("the hub", |base| &base.site),
+                &refusal,
+            ),
+            HubError::Missing(what) => invalid(&format!("it lacks {what}")),
+            HubError::TooLong => Error::new(ErrorKind::InvalidInput, error.to_string()),
+        }
+    }
 }
 
 /// Returns the error for a response that no hub sends.

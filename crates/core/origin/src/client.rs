@@ -2,7 +2,6 @@
 
 pub(crate) mod health;
 pub(crate) mod limiter;
-pub(crate) mod rate_limit;
 
 use std::{
     sync::Arc,
@@ -13,6 +12,8 @@ use bytes::Bytes;
 use futures_util::TryStreamExt;
 use hyper::{HeaderMap, StatusCode};
 use infinicache_host::{backoff::Backoff, boxed, clock, random};
+pub(crate) use infinicache_web::rate_limit::is_temporary;
+use infinicache_web::rate_limit::requested_wait;
 use parking_lot::Mutex;
 use tokio::time;
 use tracing::debug;
@@ -22,7 +23,6 @@ use crate::{
     client::{
         health::Health,
         limiter::{Limiter, MAX_PAUSE, Slot, THROTTLE_TIMEOUT},
-        rate_limit::requested_wait,
     },
     error::OriginError,
     kind::Kind,
@@ -357,10 +357,6 @@ fn delay(failures: u32) -> Duration {
 
 pub(crate) fn silence(timeout: Duration) -> OriginError {
     OriginError::Unavailable(format!("no response within {timeout:?}"))
-}
-
-pub(crate) fn is_temporary(status: StatusCode) -> bool {
-    matches!(status.as_u16(), 408 | 500 | 502..=504 | 506..=599)
 }
 
 fn result_label(result: Option<Result<StatusCode, &OriginError>>) -> &'static str {

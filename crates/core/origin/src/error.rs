@@ -3,6 +3,7 @@
 use std::{error::Error, iter, time::Duration};
 
 use hyper::StatusCode;
+use infinicache_web::link::RequestError;
 
 /// An error from an origin, after any retries. The message is safe to log and to show to clients.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -29,6 +30,16 @@ pub enum OriginError {
     /// A setting is invalid, or does not match the origin. An operator must correct it.
     #[error("{0}")]
     InvalidConfig(String),
+}
+
+impl RequestError for OriginError {
+    fn is_throttled(&self) -> bool {
+        matches!(self, Self::Throttled(_))
+    }
+
+    fn is_transient(&self) -> bool {
+        self.is_transient()
+    }
 }
 
 impl OriginError {

@@ -47,14 +47,16 @@ use crate::{
 
 const AGENT: &str = concat!("infinicache/", env!("CARGO_PKG_VERSION"));
 
-/// The TLS configuration, which trusts the system's CA certificates or those in `SSL_CERT_FILE`.
+/// The TLS configuration, which trusts the system's CA certificates and those that the environment names.
 static TLS: LazyLock<ClientConfig> = LazyLock::new(|| tls_config(None));
 
 /// Returns a configuration that also trusts the CA certificates in the file `authorities`.
 fn tls_config(authorities: Option<&Path>) -> ClientConfig {
     let mut roots = RootCertStore::empty();
-    let further = rustls_native_certs::load_certs_from_paths(authorities, None);
-    roots.add_parsable_certificates(further.certs);
+    for file in [authorities, infinicache_web::ca_bundle().as_deref()] {
+        let further = rustls_native_certs::load_certs_from_paths(file, None);
+        roots.add_parsable_certificates(further.certs);
+    }
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     if roots.is_empty() {
         tracing::warn!(

@@ -2,13 +2,10 @@
 //!
 //! - `files`: reads;
 //! - `tree`: listings;
-//! - `documents`: the responses to both.
+//! - `errors`: the advice for an operator when either fails.
 
-mod documents;
+mod errors;
 mod files;
-pub(crate) mod name;
 mod tree;
 
-#[cfg(fuzzing)]
-pub use self::documents::check_hub_input;
 pub(crate) use self::{files::HubFiles, tree::HubTree};

@@ -13,8 +13,8 @@
 //! - `client`: retries, timeouts, and the limits on concurrency and rate;
 //! - [`source`]: a single request, implemented by each kind of origin and by the simulation;
 //! - `store`, `list_document`, [`xml`]: object stores, with their signatures;
-//! - `web`, [`link`], [`json`]: web servers, and the requests that the mirrors build;
-//! - `hub`, [`headers`]: Hugging Face repositories, on top of `web`;
+//! - `web`: web servers, and the requests that the mirrors build;
+//! - `hub`: Hugging Face repositories, on top of `web`;
 //! - `directory`: a file system, with the MD5s and markers that writes leave there;
 //! - [`http`], `aligned`: connections, HTTP proxies, and reads that need no further copy.
 //!
@@ -28,12 +28,9 @@ mod client;
 mod config;
 mod directory;
 mod error;
-pub mod headers;
 pub mod http;
 mod hub;
-pub mod json;
 mod kind;
-pub mod link;
 mod list_document;
 mod listing;
 mod metrics;
@@ -60,7 +57,6 @@ pub use crate::{
     directory::{attributes::FileVersion, parts::PartFile, write::WriteCondition},
     error::OriginError,
     http::Proxy,
-    hub::name::{HubName, PUBLIC_HUB, PUBLIC_HUB_DOWNLOADS},
     listing::{
         ListQuery, ListedObject, ListedUpload, ObjectPage, UploadPage,
         cache::{ListingCache, ListingTicket},
@@ -78,12 +74,12 @@ pub use crate::{
     version::{Revision, dated_etag, is_placeholder_etag},
     web::{
         client::{WebClient, WebResponse},
-        request::{RedirectFilter, WebRequest},
+        request::{HeaderFilter, RedirectFilter, WebRequest},
     },
     write::{UploadBody, WriteError},
 };
 #[cfg(fuzzing)]
 pub use crate::{
     body::head::check_response_headers, config::credentials_file::check_credentials_file,
-    hub::check_hub_input, list_document::check_list_document,
+    list_document::check_list_document,
 };

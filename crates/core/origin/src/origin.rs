@@ -145,6 +145,11 @@ impl Origin {
         self.client.health.down_until()
     }
 
+    /// Returns whether it is a repository of a hub.
+    pub fn is_hub(&self) -> bool {
+        self.client.kind == Kind::Hub
+    }
+
     /// Returns the limit on concurrent requests, if the user has set one.
     pub fn limit(&self) -> Option<usize> {
         self.limit

@@ -2,6 +2,7 @@
 
 pub(crate) mod client;
 pub(crate) mod request;
+pub(crate) mod target;
 
 use std::{
     collections::VecDeque,
@@ -19,9 +20,12 @@ use hyper::{
     header::{ACCEPT_ENCODING, CONNECTION, IF_MATCH, LOCATION, RANGE},
 };
 use infinicache_host::clock;
+use infinicache_hub::FileInfo;
+use infinicache_web::link::{DownloadLink, Handling, RangeRequests};
 use parking_lot::Mutex;
 use url::Url;
 
+use self::target::Target;
 use crate::{
     config::{
         OriginSettings,
@@ -31,7 +35,7 @@ use crate::{
     },
     error::OriginError,
     http::HttpPool,
-    link::{DownloadLink, Handling, RangeRequests},
+    kind::Kind,
     source::{Request, Response, Source},
 };
 
@@ -67,56 +71,6 @@ struct ObjectLink {
     credentials: HeaderMap,
     expires_at: Instant,
     link: Arc<DownloadLink<Target>>,
-}
-
-#[derive(Clone, PartialEq)]
-pub(crate) struct Target {
-    pub(crate) url: Url,
-    /// Whether no redirect so far has left the origin's own server.
-    pub(crate) gets_credentials: bool,
-}
-
-impl Target {
-    fn own(url: Url) -> Self {
-        Self {
-            url,
-            gets_credentials: true,
-        }
-    }
-
-    /// Returns the target of a redirect, if it is on the server of `own` or on one of `hosts`.
-    pub(crate) fn follow(
-        &self,
-        location: &[u8],
-        own: &Url,
-        hosts: &[HostPattern],
-    ) -> Result<Self, OriginError> {
-        let refused =
-            |to: &str| OriginError::InvalidResponse(format!("the origin redirects to {to}"));
-        let url = str::from_utf8(location).ok();
-        let mut url = url
-            .and_then(|it| self.url.join(it).ok())
-            .filter(|it| matches!(it.scheme(), "http" | "https"))
-            .filter(|it| it.username().is_empty() && it.password().is_none())
-            .ok_or_else(|| refused("an invalid URL"))?;
-        url.set_fragment(None);
-        if self.url.scheme() == "https" && url.scheme() == "http" {
-            return Err(refused("http:// from https://"));
-        }
-        // With default ports, this also covers the step from http:// to https://.
-        let is_own = url.origin() == own.origin()
-            || url.host() == own.host() && url.port().is_none() && own.port().is_none();
-        if !is_own && !hosts.iter().any(|it| it.matches(&url)) {
-            return Err(OriginError::config(format!(
-                "the origin redirects to another host: to allow it, set --origin-redirect-host {}",
-                url.authority()
-            )));
-        }
-        Ok(Self {
-            url,
-            gets_credentials: self.gets_credentials && is_own,
-        })
-    }
 }
 
 impl WebServer {
@@ -183,15 +137,15 @@ impl WebServer {
         self.pool.fetch(outgoing).await
     }
 
-    /// Sends `request` to a `url` of this server, and follows the redirects that lack `final_header`.
-    /// Returns the last response, and the target of the last redirect.
+    /// Sends `request` to a `url` of this server, and follows its redirects, except one that answers
+    /// a `HEAD` for a hub's large file. Returns the last response, and the target of the last redirect.
     pub(crate) async fn fetch(
         &self,
         url: Url,
         request: &Request,
-        final_header: Option<&str>,
+        kind: Kind,
     ) -> Result<(Response, Option<Target>), OriginError> {
-        self.fetch_from(Target::own(url), request, final_header, |_| true)
+        self.fetch_from(Target::own(url), request, kind, |_| true)
             .await
     }
 
@@ -200,13 +154,14 @@ impl WebServer {
         &self,
         mut target: Target,
         request: &Request,
-        final_header: Option<&str>,
+        kind: Kind,
         should_follow: fn(&Target) -> bool,
     ) -> Result<(Response, Option<Target>), OriginError> {
         for redirects in 0..=MAX_REDIRECTS {
             let response = self.send_to(&target, request).await?;
-            let is_followed = matches!(response.status().as_u16(), 301..=303 | 307 | 308)
-                && final_header.is_none_or(|it| !response.headers().contains_key(it));
+            let is_final = kind == Kind::Hub && FileInfo::linked_size(response.headers()).is_some();
+            let is_followed =
+                matches!(response.status().as_u16(), 301..=303 | 307 | 308) && !is_final;
             let Some(location) = response.headers().get(LOCATION).filter(|_| is_followed) else {
                 return Ok((response, (redirects > 0).then_some(target)));
             };
@@ -244,7 +199,7 @@ impl WebServer {
             }
             links.remove(at);
         }
-        let link = Arc::new(DownloadLink::new(self.expects_link.clone()));
+        let link = Arc::new(DownloadLink::new(None, self.expects_link.clone()));
         links.push_back(ObjectLink {
             name: name.to_owned(),
             credentials,
@@ -299,6 +254,7 @@ struct ObjectRequests<'a> {
 #[async_trait]
 impl RangeRequests for ObjectRequests<'_> {
     type Response = Response;
+    type Error = OriginError;
     type Link = Target;
 
     async fn send_to_server(
@@ -312,7 +268,7 @@ impl RangeRequests for ObjectRequests<'_> {
         let start = Target::own(self.url.clone());
         let fetching = self
             .server
-            .fetch_from(start, &request, None, |next| next.gets_credentials);
+            .fetch_from(start, &request, Kind::Web, |next| next.gets_credentials);
         Ok(match fetching.await? {
             (_, Some(target)) if !target.gets_credentials => Handling::Links(target),
             (response, target) => Handling::Responds(response, target),
@@ -321,14 +277,14 @@ impl RangeRequests for ObjectRequests<'_> {
 
     async fn send_and_follow(&self) -> Result<(Response, Option<Target>), OriginError> {
         self.server
-            .fetch(self.url.clone(), self.request, None)
+            .fetch(self.url.clone(), self.request, Kind::Web)
             .await
     }
 
     async fn send_to_link(&self, link: &Target, _: bool) -> Result<Response, OriginError> {
         let fetching = self
             .server
-            .fetch_from(link.clone(), self.request, None, |_| true);
+            .fetch_from(link.clone(), self.request, Kind::Web, |_| true);
         Ok(fetching.await?.0)
     }
 

@@ -63,10 +63,14 @@ impl Caches {
         Self { listed, api }
     }
 
-    /// Returns a client with the credentials of `volume`. This does not contact the cache.
-    pub(crate) async fn permit(&self, volume: &VolumeRequest) -> Result<Permitted, Failure> {
+    /// Returns a client with `options` and the credentials of `volume`. This does not contact the cache.
+    pub(crate) async fn permit(
+        &self,
+        volume: &VolumeRequest,
+        options: BucketOptions,
+    ) -> Result<Permitted, Failure> {
         let login = &volume.login;
-        let mut options = BucketOptions::default().only_given_addresses();
+        let mut options = options.only_given_addresses();
         let mut url = normalize(&login.address);
         let mut identity = url.clone();
         if !self.listed.contains(&url) {

@@ -94,7 +94,7 @@ impl Failure {
                 let cause = error.source().and_then(|it| it.downcast_ref());
                 Self::of_io(cause.map_or(io::ErrorKind::Other, io::Error::kind), text)
             }
-            _ => Self::Unreachable(format!("the cache is unavailable: {text}")),
+            _ => Self::Unreachable(format!("the cache or its origin has failed: {text}")),
         }
     }
 }

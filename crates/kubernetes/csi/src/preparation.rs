@@ -4,7 +4,7 @@
 //! and takes over from one that fails.
 
 #[cfg(test)]
-mod compat;
+mod tests;
 
 use std::{
     collections::HashMap,
@@ -15,11 +15,17 @@ use std::{
     time::Duration,
 };
 
-use infinicache_client::directory::{DirectoryOptions, Event, Manifest, Source};
+use infinicache_client::{
+    BucketOptions,
+    directory::{DirectoryOptions, Event, Manifest, Source},
+};
 use infinicache_daemon::units::format_size;
 use infinicache_host::{backoff::Backoff, random};
 use parking_lot::Mutex;
-use tokio::{sync::Semaphore, time};
+use tokio::{
+    sync::{Semaphore, watch},
+    time::{self, Instant},
+};
 use tracing::warn;
 
 use crate::{
@@ -71,12 +77,23 @@ pub(crate) enum Prepared {
 
 /// How far a preparation has come.
 #[derive(Default)]
-pub(crate) struct FillProgress(Mutex<Weak<Hold>>);
+pub(crate) struct FillProgress {
+    hold: Mutex<Weak<Hold>>,
+    /// The end of the hub's latest rate limit.
+    limited_until: watch::Sender<Option<Instant>>,
+}
 
 impl FillProgress {
     /// Returns a sentence for the pod's events.
     pub(crate) fn describe(&self, source: &str) -> String {
-        let hold = self.0.lock().upgrade();
+        let until = *self.limited_until.borrow();
+        if let Some(wait) = until.and_then(|until| until.checked_duration_since(Instant::now())) {
+            let seconds = wait.as_secs() + 1;
+            return format!(
+                "waiting {seconds} s for the end of the hub's rate limit, to fetch {source:?}"
+            );
+        }
+        let hold = self.hold.lock().upgrade();
         match hold.map(|hold| hold.progress()) {
             Some((done, total)) => format!(
                 "fetching {source:?}: {} of {}",
@@ -114,7 +131,11 @@ impl Preparer {
         previous: Option<Previous>,
         progress: &FillProgress,
     ) -> Result<Prepared, Failure> {
-        let cache = self.caches.permit(volume).await?;
+        let limited_until = progress.limited_until.clone();
+        let options = BucketOptions::default().on_rate_limit(move |_, wait| {
+            limited_until.send_replace(Some(Instant::now() + wait));
+        });
+        let cache = self.caches.permit(volume, options).await?;
         // Another cache cannot authorize the files of the first.
         let previous = previous.filter(|previous| previous.cache == cache.identity);
         let name = match &previous {
@@ -155,9 +176,9 @@ impl Preparer {
         let files = fetcher.stored_files(&manifest);
         let store = self.store.clone();
         let hold = Arc::new(blocking(move || store.hold(files)).await?);
-        *progress.0.lock() = Arc::downgrade(&hold);
+        *progress.hold.lock() = Arc::downgrade(&hold);
 
-        self.fill(fetcher, &hold, &manifest).await?;
+        self.fill(fetcher, &hold, &manifest, progress).await?;
         if fetcher.source.found_nodes_unreachable() {
             self.metrics.indirect_fills.inc();
             warn!(
@@ -186,6 +207,7 @@ impl Preparer {
         fetcher: &Fetcher<'_>,
         hold: &Arc<Hold>,
         manifest: &Manifest,
+        progress: &FillProgress,
     ) -> Result<(), Failure> {
         let permits = self.permits_of(fetcher.cache);
         loop {
@@ -198,8 +220,23 @@ impl Preparer {
             let mut claims = hold.watch_claims();
             fetcher.written.store(0, Relaxed);
             if let Some(batch) = hold.claim(&fetcher.written) {
-                let bytes = fetcher.fill(batch, manifest).await?;
-                self.metrics.fetched.inc_by(bytes);
+                let mut limits = progress.limited_until.subscribe();
+                let filled = tokio::select! {
+                    biased;
+                    bytes = fetcher.fill(batch, manifest) => Some(bytes?),
+                    // A batch that waited would keep its files and its permit from other volumes for minutes.
+                    _ = limits.changed() => None,
+                };
+                drop(permit);
+                self.metrics.fetched.inc_by(filled.unwrap_or(0));
+                let until = *limits.borrow();
+                if let Some(until) = until.filter(|_| filled.is_none()) {
+                    tokio::select! {
+                        biased;
+                        () = hold.completed() => {}
+                        () = time::sleep_until(until) => {}
+                    }
+                }
             } else if !hold.is_complete() {
                 drop(permit);
                 // Each claim has the library's deadlines.

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use http::{HeaderValue, StatusCode, header::RETRY_AFTER};
+use http::{StatusCode, header::RETRY_AFTER};
 use infinicache_http::Response;
 use infinicache_origin::OriginError;
+use infinicache_web::rate_limit;
 
 /// A failure to get a response or a file. Its message is safe to log and to show to clients.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -63,7 +64,7 @@ impl MirrorError {
     /// there is one. Some hub clients read only `RateLimit`, which names the `quota`.
     pub(crate) fn to_response(
         &self,
-        quota: &str,
+        quota: &'static str,
         build: impl FnOnce(StatusCode, &str) -> Response,
     ) -> Response {
         let mut response = build(self.status(), &self.to_string());
@@ -74,9 +75,9 @@ impl MirrorError {
         };
         let seconds = (wait.as_millis().div_ceil(1000) as u64).max(1);
         response.headers_mut().insert(RETRY_AFTER, seconds.into());
-        if let Ok(limit) = HeaderValue::try_from(format!("\"{quota}\";r=0;t={seconds}")) {
-            response.headers_mut().insert("ratelimit", limit);
-        }
+        response
+            .headers_mut()
+            .insert("ratelimit", rate_limit::exhausted(quota, seconds));
         response
     }
 }

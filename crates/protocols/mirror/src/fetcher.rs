@@ -6,6 +6,7 @@
 mod requests;
 
 use std::{
+    convert::Infallible,
     ops::Range,
     sync::{
         Arc,
@@ -21,14 +22,16 @@ use infinicache_host::{backoff::Backoff, hash::HashMap, task};
 use infinicache_origin::{OriginError, Priority, WebResponse};
 use infinicache_pages::{Body, PageError};
 use infinicache_remote::Supplier;
+use infinicache_web::link::DownloadLink;
 use infinicache_wire::pages::Intent;
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use tokio::time;
+use url::Url;
 
 pub(crate) use self::requests::{Location, SHORT_BYTES, refuses_range};
 use self::requests::{Requests, Waiting};
-use crate::upstream::Upstream;
+use crate::{credentials::Identity, response::MetadataResponse, upstream::Upstream};
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
 
@@ -41,6 +44,20 @@ const PAUSE_TIME: Duration = Duration::from_secs(20);
 
 /// The number of files whose downloads are counted.
 const MAX_COUNTED: usize = 4096;
+
+/// The number of links that are kept. That is four for each of 1,024 ranks that read through one process.
+const MAX_LINKS: usize = 4096;
+
+/// The readers that share a link.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct LinkKey {
+    /// The key of the file, which includes its repository.
+    file: String,
+    /// A link works without credentials, so it serves only those that have obtained it.
+    identity: Identity,
+    /// When the upstream gave its permission. A link is not used beyond that one, whose response may have the next.
+    granted_ms: u64,
+}
 
 /// A response, and the part of it that has not been used.
 struct Cursor {
@@ -83,6 +100,7 @@ impl PausedResponses {
 pub(crate) struct Downloads {
     paused: Arc<PausedResponses>,
     expects_link: Arc<AtomicBool>,
+    links: Cache<LinkKey, Arc<DownloadLink<Url>>>,
     waiting: Cache<String, Arc<Waiting>>,
 }
 
@@ -91,8 +109,34 @@ impl Default for Downloads {
         Self {
             paused: Arc::default(),
             expects_link: Arc::default(),
+            links: Cache::new(MAX_LINKS),
             waiting: Cache::new(MAX_COUNTED),
         }
+    }
+}
+
+impl Downloads {
+    /// Returns the link that the readers of `file` share, if they have the same credentials and permission.
+    fn link(
+        &self,
+        file: &str,
+        location: &Location,
+        metadata: &MetadataResponse,
+    ) -> Arc<DownloadLink<Url>> {
+        let key = LinkKey {
+            file: file.to_owned(),
+            identity: location.caller.identity(),
+            granted_ms: metadata.at_ms,
+        };
+        let create = || {
+            let known = metadata.link.as_ref().and_then(|link| link.parse().ok());
+            Ok::<_, Infallible>(Arc::new(DownloadLink::new(
+                known,
+                self.expects_link.clone(),
+            )))
+        };
+        let Ok(link) = self.links.get_or_insert_with(&key, create);
+        link
     }
 }
 
@@ -111,12 +155,14 @@ impl Fetcher {
         downloads: &Downloads,
         key: String,
         location: Location,
+        metadata: &MetadataResponse,
     ) -> Arc<Self> {
+        let link = downloads.link(&key, &location, metadata);
         let create = || Ok::<_, ()>(Arc::default());
         let waiting = downloads.waiting.get_or_insert_with(&key, create);
         Arc::new(Self {
             waiting: waiting.unwrap_or_default(),
-            requests: Requests::new(upstream, location, downloads.expects_link.clone()),
+            requests: Requests::new(upstream, location, link),
             paused: downloads.paused.clone(),
             key,
             last_error: Mutex::default(),

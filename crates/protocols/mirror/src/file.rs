@@ -79,7 +79,7 @@ impl Files {
         })
     }
 
-    /// Returns the file at `location`, which the upstream has just allowed its caller to read.
+    /// Returns the file at `location`, which the upstream has allowed its caller to read with `metadata`.
     /// Without a digest, the path must name bytes that never change. `name` is its path in the
     /// repository, or empty for a blob.
     pub(crate) fn open(
@@ -87,8 +87,9 @@ impl Files {
         location: Location,
         name: String,
         digest: Option<Digest>,
-        is_public: bool,
+        metadata: &MetadataResponse,
     ) -> Arc<File> {
+        let is_public = metadata.is_public;
         let (upstream, repository) = (&self.upstream, &*location.caller.repository);
         let content = digest
             .as_ref()
@@ -112,7 +113,13 @@ impl Files {
             digest,
             has_begun: AtomicBool::new(false),
             opened_ms: clock::unix_ms(),
-            fetcher: Fetcher::new(upstream.clone(), &self.downloads, key.clone(), location),
+            fetcher: Fetcher::new(
+                upstream.clone(),
+                &self.downloads,
+                key.clone(),
+                location,
+                metadata,
+            ),
             key,
         })
     }

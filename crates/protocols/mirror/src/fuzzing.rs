@@ -2,9 +2,11 @@
 
 use url::Url;
 
+use infinicache_web::headers::next_link;
+
 use crate::{
     credentials_file, endpoint,
-    headers::{Challenge, next_link},
+    headers::Challenge,
     hub::{
         route::{Route, repository_of},
         xet,

@@ -1,7 +1,6 @@
 //! Parses the `WWW-Authenticate` and `Link` headers.
 
-pub(crate) use infinicache_origin::headers::{links, next_link};
-use infinicache_origin::headers::{parameter, split};
+use infinicache_web::headers::{parameter, split};
 
 /// A registry's request for credentials.
 #[derive(Debug, PartialEq, Eq)]
@@ -42,6 +41,8 @@ impl Challenge {
 #[cfg(test)]
 mod tests {
     use proptest::{prelude::*, test_runner::RngSeed};
+
+    use infinicache_web::headers::next_link;
 
     use super::*;
 

@@ -17,10 +17,14 @@ use futures_util::TryStreamExt;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header::CONTENT_TYPE, request::Parts};
 use infinicache_host::clock;
 use infinicache_http::{ByteStream, Response};
+use infinicache_hub::{
+    is_commit,
+    login::{TOKEN_PATHS, WHOAMI_PATHS},
+};
 use infinicache_origin::OriginError;
 use infinicache_wire::contents::MIRROR_PATH;
 use serde_json::json;
-use tokio::sync::Semaphore;
+use tokio::{sync::Semaphore, time};
 use url::Url;
 
 use self::{
@@ -39,6 +43,7 @@ use crate::{
     pass_on::pass_on,
     path, reply,
     request::MetadataRequest,
+    response::MetadataResponse,
     spec::MirrorSpec,
 };
 
@@ -51,9 +56,6 @@ const MAX_LONG_FORMS: usize = 32;
 
 /// How long a request's body may take.
 const FORM_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The paths at which clients check a token. They are passed on even if few repositories are allowed.
-const LOGIN_PATHS: [&str; 2] = ["/api/whoami-v2", "/api/whoami"];
 
 /// The mirror of one hub.
 pub(crate) struct Hub {
@@ -105,6 +107,9 @@ impl Hub {
         let is_read = matches!(request.method, Method::GET | Method::HEAD);
         let is_form = request.method == Method::POST && operation == Some(Operation::PathsInfo);
         let result = match route {
+            _ if request.method == Method::POST && TOKEN_PATHS.contains(&path) => {
+                Box::pin(self.log_in(request, body, path)).await
+            }
             _ if !is_read && !is_form => {
                 return error(StatusCode::METHOD_NOT_ALLOWED, "the mirror is read-only");
             }
@@ -138,7 +143,7 @@ impl Hub {
         let repository = route::repository_of(bare);
         let is_allowed = match &repository {
             Some(repository) => spec.is_allowed(repository),
-            None => !spec.is_restricted() || LOGIN_PATHS.contains(&bare),
+            None => !spec.is_restricted() || WHOAMI_PATHS.contains(&bare),
         };
         if !is_allowed {
             return Err(MirrorError::NotAllowed);
@@ -169,6 +174,33 @@ impl Hub {
         .await
     }
 
+    /// Passes a request for a token on. Its body and its response are secrets, which are neither kept nor logged.
+    async fn log_in(
+        &self,
+        request: &Parts,
+        body: ByteStream,
+        path: &str,
+    ) -> Result<Response, MirrorError> {
+        let upstream = &self.files.upstream;
+        let mut outgoing = upstream.request(Method::POST, path);
+        self.read_form(&request.headers, body)
+            .await?
+            .attach_to(&mut outgoing);
+        // A refresh token works once, and only the configured hub may get it.
+        outgoing.max_retries = Some(0);
+        outgoing.is_final = Some(Arc::new(|_| true));
+        let client = Caller {
+            repository: String::new(),
+            credentials: None,
+        };
+        let incoming = upstream.send(&upstream.uncached, &client, outgoing).await?;
+        let mut metadata = MetadataResponse::of(&incoming, &["content-type", "x-error-message"]);
+        metadata.body = incoming.bytes(MAX_FORM_BYTES).await?;
+        let mut response = reply::of_metadata(&metadata);
+        reply::set(&mut response, "cache-control", "no-store");
+        Ok(response)
+    }
+
     /// Answers a request that is cached.
     async fn serve(
         &self,
@@ -189,9 +221,7 @@ impl Hub {
         let query = request.uri.query().filter(|it| has_query && !it.is_empty());
         let mut lookup = HubRequest::new(route, query);
         if operation == Operation::PathsInfo {
-            let form = clock::within(FORM_TIMEOUT, self.read_form(&request.headers, body)).await;
-            let form = form.ok_or(MirrorError::Body(StatusCode::REQUEST_TIMEOUT))??;
-            lookup.form = Some(Arc::new(form));
+            lookup.form = Some(Arc::new(self.read_form(&request.headers, body).await?));
         } else if operation == Operation::Manifest {
             lookup.agent = Agent::of(&request.headers);
         }
@@ -253,7 +283,7 @@ impl Hub {
             Operation::Blob => String::new(),
             _ => route.file(),
         };
-        let file = self.files.open(location, name, digest, metadata.is_public);
+        let file = self.files.open(location, name, digest, &metadata);
         reply::of_file(request, &metadata, file, began).await
     }
 
@@ -274,11 +304,7 @@ impl Hub {
             .ok()
             .filter(|it| it.is_granted())?;
         // A description of the same commit shows that the commit existed while the repository was open.
-        if let Some(commit) = metadata
-            .version
-            .as_deref()
-            .filter(|it| route::is_commit(it))
-        {
+        if let Some(commit) = metadata.version.as_deref().filter(|it| is_commit(it)) {
             route = route.at(commit);
         }
         let info = responses
@@ -299,7 +325,13 @@ impl Hub {
     ) -> Result<Form, MirrorError> {
         let (mut bytes, mut permit) = (BytesMut::new(), None);
         let broken = |_| MirrorError::Body(StatusCode::BAD_REQUEST);
-        while let Some(piece) = body.try_next().await.map_err(broken)? {
+        let late = |_| MirrorError::Body(StatusCode::REQUEST_TIMEOUT);
+        let deadline = (clock::now() + FORM_TIMEOUT).into();
+        while let Some(piece) = time::timeout_at(deadline, body.try_next())
+            .await
+            .map_err(late)?
+            .map_err(broken)?
+        {
             let length = bytes.len() + piece.len();
             if length > MAX_FORM_BYTES {
                 return Err(MirrorError::Body(StatusCode::PAYLOAD_TOO_LARGE));

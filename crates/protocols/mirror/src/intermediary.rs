@@ -3,6 +3,7 @@
 //! Only headers count, because the response to a `HEAD` has no body.
 
 use infinicache_origin::{OriginError, WebResponse};
+use infinicache_web::rate_limit::retry_after;
 
 /// The headers that only a hub, a registry or a login service sends.
 const SERVICE_HEADERS: [&str; 5] = [
@@ -37,6 +38,6 @@ pub(crate) fn is_html(response: &WebResponse) -> bool {
 pub(crate) fn unless_throttled(response: WebResponse) -> Result<WebResponse, OriginError> {
     let status = response.status();
     let may_be_limit = status.is_client_error() && status != 401 && !is_from_service(&response);
-    let wait = response.retry_after().filter(|_| may_be_limit);
+    let wait = retry_after(response.headers()).filter(|_| may_be_limit);
     wait.map_or(Ok(response), |it| Err(OriginError::Throttled(it)))
 }

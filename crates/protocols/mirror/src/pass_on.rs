@@ -13,12 +13,12 @@ use http::{
 use infinicache_host::clock;
 use infinicache_http::{Body, Response};
 use infinicache_origin::WebResponse;
+use infinicache_web::headers::links;
 use url::Url;
 
 use crate::{
     credentials::Caller,
     error::MirrorError,
-    headers::links,
     hub::{route, xet},
     reply,
     spec::MirrorKind,

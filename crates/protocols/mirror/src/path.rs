@@ -27,7 +27,7 @@ fn is_safe(segment: &str) -> bool {
     // Java servers ignore what follows a semicolon.
     let is_dots = |it: &str| matches!(it.split(';').next(), Some("." | ".."));
     let mut parts = again.split(['/', '\\']);
-    !segment.contains(char::is_control) && parts.all(|it| !it.is_empty() && !is_dots(it))
+    !segment.contains('\0') && parts.all(|it| !it.is_empty() && !is_dots(it))
 }
 
 /// Replaces repeated slashes with one.
@@ -62,6 +62,7 @@ mod tests {
         let decoded = segments("/a/refs%2Fpr%2F1/x%20%25y").unwrap();
         assert_eq!(decoded, ["a", "refs/pr/1", "x %y"]);
         assert_eq!(join(&decoded), "a/refs%2Fpr%2F1/x%20%25y");
+        assert_eq!(join(&segments("/Icon%0d").unwrap()), "Icon%0D");
         for path in [
             "a",
             "/",
@@ -74,7 +75,6 @@ mod tests {
             "/%252e%252e",
             "/..;/a",
             "/%00",
-            "/%0a",
             "/%ff",
         ] {
             assert_eq!(segments(path), None, "{path}");

@@ -424,7 +424,7 @@ impl Registry {
         };
         let file = self
             .files
-            .open(location, String::new(), Some(digest), metadata.is_public);
+            .open(location, String::new(), Some(digest), &metadata);
         reply::of_file(request, &metadata, file, began).await
     }
 }

@@ -9,6 +9,7 @@ use std::{
 use bytes::Bytes;
 use http::StatusCode;
 use infinicache_host::clock;
+use infinicache_hub::ErrorCode;
 use infinicache_origin::WebResponse;
 use quick_cache::{Weighter, sync::Cache};
 use serde::{Deserialize, Serialize};
@@ -24,7 +25,7 @@ const MAX_HEADER_LEN: usize = 1024;
 /// The first byte of a stored response.
 const FORMAT: u8 = b'1';
 
-/// A response without anything that is secret or would lead a client away from the mirror.
+/// A response whose headers and body have nothing that is secret or would lead a client away from the mirror.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MetadataResponse {
     pub(crate) status: u16,
@@ -36,6 +37,10 @@ pub(crate) struct MetadataResponse {
     pub(crate) size: Option<u64>,
     /// The path and query of the next page of a list.
     pub(crate) next: Option<String>,
+    /// The URL to which the upstream has redirected the request for that file. Clients never get it. It may work
+    /// without credentials, but serves only those who may have this response.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) link: Option<String>,
     /// True if the upstream gave it to an anonymous client.
     pub(crate) is_public: bool,
     /// When the upstream was asked, in Unix milliseconds.
@@ -87,16 +92,19 @@ impl MetadataResponse {
         self.headers.get(name).map(String::as_str)
     }
 
+    fn error_code(&self) -> Option<ErrorCode> {
+        ErrorCode::parse(self.header(ErrorCode::HEADER))
+    }
+
     /// Returns whether it tells of a repository's content. That includes the absence of a file.
     pub(crate) fn is_granted(&self) -> bool {
-        let is_absent = self.status == 404 && self.header("x-error-code") == Some("EntryNotFound");
+        let is_absent = self.status == 404 && self.error_code() == Some(ErrorCode::EntryNotFound);
         self.status == 200 || is_absent
     }
 
     /// Returns whether the client may not read the repository.
     pub(crate) fn is_denied(&self) -> bool {
-        matches!(self.status, 401 | 403 | 451)
-            || self.header("x-error-code") == Some("RepoNotFound")
+        matches!(self.status, 401 | 403 | 451) || self.error_code() == Some(ErrorCode::RepoNotFound)
     }
 
     /// Returns whether it is younger than `limit`. It may come from a host whose clock is ahead.
@@ -150,6 +158,7 @@ impl<K> Weighter<K, Arc<MetadataResponse>> for Weight {
             .headers
             .values()
             .chain(&response.next)
+            .chain(&response.link)
             .map(String::len);
         (1024 + texts.sum::<usize>() + response.body.len()) as u64
     }

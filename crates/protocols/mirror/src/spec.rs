@@ -9,9 +9,8 @@ use std::{
 
 use infinicache_daemon::{ByteSize, parse_duration, units::format_duration};
 use infinicache_host::text::settings;
-use infinicache_origin::{
-    HostPattern, OriginSettings, PUBLIC_HUB, PUBLIC_HUB_DOWNLOADS, unescape_path,
-};
+use infinicache_hub::{PUBLIC_HUB, PUBLIC_HUB_DOWNLOADS};
+use infinicache_origin::{HostPattern, OriginSettings, unescape_path};
 use url::{Host, Url};
 
 use crate::{

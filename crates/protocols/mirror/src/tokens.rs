@@ -7,7 +7,7 @@ use std::{
 
 use http::{
     HeaderValue, Method, StatusCode,
-    header::{CONTENT_TYPE, LOCATION, WWW_AUTHENTICATE},
+    header::{CONTENT_TYPE, WWW_AUTHENTICATE},
 };
 use infinicache_host::clock;
 use infinicache_origin::{OriginError, WebClient, WebRequest, WebResponse};
@@ -189,7 +189,7 @@ async fn obtain(
         request.headers.insert(CONTENT_TYPE, form_type);
         request.body = form.into();
         // A body would follow a redirect to any download host.
-        request.final_header = Some(LOCATION);
+        request.is_final = Some(Arc::new(|_| true));
     } else {
         request.url.query_pairs_mut().extend_pairs(parameters);
         request.authorization = password;

@@ -8,11 +8,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use http::{Method, header::LINK};
+use http::Method;
 use infinicache_host::clock;
+use infinicache_hub::ErrorCode;
 use infinicache_origin::{
     OriginError, OriginOptions, OriginSettings, WebClient, WebRequest, WebResponse,
 };
+use infinicache_web::headers::next_query;
 use quick_cache::sync::Cache;
 use tracing::warn;
 use url::Url;
@@ -21,7 +23,6 @@ use crate::{
     credentials::{Caller, Identity, Usage},
     digest::name_of,
     error::MirrorError,
-    headers::next_link,
     hub::route::repository_of_content,
     intermediary::unless_throttled,
     limits::Limits,
@@ -41,6 +42,9 @@ const HUB_API_TIMEOUT: Duration = Duration::from_secs(100);
 
 /// The number of refusals of the mirror's own credentials that are remembered.
 const MAX_REFUSED: usize = 1024;
+
+/// The number of small files whose sizes are remembered, in about 20 MiB. Any other costs one more request.
+const MAX_SIZES: usize = 100_000;
 
 /// One hub or registry.
 pub(crate) struct Upstream {
@@ -62,6 +66,8 @@ pub(crate) struct Upstream {
     /// How long it may be silent.
     pub(crate) timeout: Duration,
     pub(crate) blobs: BlobFacts,
+    /// The sizes of a hub's small files, by their repository and hash.
+    pub(crate) sizes: Arc<Cache<(String, String), u64>>,
     /// True if the last request for a range was answered with one.
     pub(crate) has_ranges: AtomicBool,
     /// The Unix time of the last logged failure, in seconds.
@@ -92,6 +98,7 @@ impl Upstream {
             tokens: Tokens::new(client(), spec.auth_ttl, timeout),
             timeout,
             blobs: BlobFacts::default(),
+            sizes: Arc::new(Cache::new(MAX_SIZES)),
             has_ranges: AtomicBool::new(false),
             warned: AtomicU64::new(0),
         }
@@ -265,11 +272,8 @@ impl Upstream {
 
     /// Returns the path and query of the page after `response`, as a client of the mirror needs it.
     pub(crate) fn next_page(&self, response: &WebResponse, requested: &str) -> Option<String> {
-        let mut links = response.headers().get_all(LINK).into_iter();
-        let link = links.find_map(|it| next_link(it.to_str().ok()?))?;
-        // An upstream behind a proxy may not know its own address, so only the query is used.
-        let url = self.url(requested).join(link).ok()?;
-        let query = url.query().filter(|it| it.len() < path::MAX_LEN)?;
+        let query =
+            next_query(response.headers()).filter(|it| (1..path::MAX_LEN).contains(&it.len()))?;
         Some(format!("{}?{query}", requested.split('?').next()?))
     }
 
@@ -300,7 +304,8 @@ fn is_refusal(result: &Result<WebResponse, OriginError>) -> bool {
         Ok(response) => {
             matches!(response.status().as_u16(), 401 | 403 | 404)
                 && response.link().is_none()
-                && response.header("x-error-code") != Some("EntryNotFound")
+                && ErrorCode::parse(response.header(ErrorCode::HEADER))
+                    != Some(ErrorCode::EntryNotFound)
         }
         Err(error) => matches!(error, OriginError::Denied(_)),
     }

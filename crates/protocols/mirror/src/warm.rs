@@ -17,13 +17,15 @@ use http::{
 };
 use infinicache_host::{backoff::Backoff, boxed, text::unquote};
 use infinicache_http::Store;
-use infinicache_origin::{OriginOptions, json::Json};
+use infinicache_hub::{self as hub, Entry, Repository, WaitObserver, file_target};
+use infinicache_origin::OriginOptions;
+use infinicache_web::json::Json;
 use infinicache_wire::contents::{Contents, MIRROR_PATH, selects_file};
 use tokio::time;
 
 use self::{
     artifact::Kind,
-    client::{Client, next_bytes, parse},
+    client::{Client, HubApi, next_bytes, parse},
     item::Items,
 };
 pub use self::{
@@ -33,7 +35,6 @@ pub use self::{
 };
 use crate::{
     digest::Digest,
-    hub::route::{Operation, Route},
     options::MirrorOptions,
     path,
     registry::{
@@ -42,11 +43,12 @@ use crate::{
     },
 };
 
-/// The maximum number of pages of a listing, and of manifests of an image.
+/// The maximum number of manifests of an image.
 const MAX_DOCUMENTS: usize = 1000;
 
-/// The maximum length of a file's name, which triples when it is encoded. No URL can be longer.
-const MAX_NAME_BYTES: usize = 64 << 10;
+/// A repository of up to this many files is listed whole, whichever path is named. That takes the public hub one
+/// request, and lets every client list the repository while the hub is down.
+const MAX_LISTED_WHOLE: usize = 1000;
 
 /// How often a download is checked for having been stored. The delays add up to about 20 s.
 const CHECKS: u32 = 26;
@@ -74,29 +76,22 @@ fn with_login(mut headers: HeaderMap, login: Option<&HeaderValue>) -> Arc<Header
 }
 
 impl Warmer {
-    /// Creates a client of the mirror at `url`.
+    /// Creates a client of the mirror at `url`, which also trusts the CA certificates in the file `authorities`. It
+    /// waits for the end of a rate limit, and tells `observer`.
     ///
     /// # Errors
     ///
     /// Fails if the URL is invalid.
-    pub fn new(url: &str, logins: Logins) -> Result<Self, WarmError> {
-        Self::with_authorities(url, logins, None)
-    }
-
-    /// Like [`Self::new`], but also trusts the CA certificates in the file `authorities`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the URL is invalid.
-    pub fn with_authorities(
+    pub fn new(
         url: &str,
         mut logins: Logins,
         authorities: Option<&Path>,
+        observer: WaitObserver,
     ) -> Result<Self, WarmError> {
         for login in logins.hub.iter_mut().chain(&mut logins.registry) {
             login.set_sensitive(true);
         }
-        let client = Client::new(url, authorities)?;
+        let client = Client::new(url, authorities, observer)?;
         Ok(Self { client, logins })
     }
 
@@ -135,7 +130,7 @@ impl Warmer {
     #[boxed]
     pub async fn list(&self, artifact: &Artifact, platform: &str) -> Result<Vec<Item>, WarmError> {
         match &artifact.kind {
-            Kind::Repository { info, path } => self.list_repository(info, path).await,
+            Kind::Repository(at) => self.list_repository(at).await,
             Kind::Image {
                 registry,
                 name,
@@ -158,7 +153,7 @@ impl Warmer {
     #[boxed]
     pub async fn files(&self, artifact: &Artifact) -> Result<Vec<Item>, WarmError> {
         match &artifact.kind {
-            Kind::Repository { info, path } => self.list_files(info, path).await,
+            Kind::Repository(at) => self.list_files(at).await,
             Kind::Image { .. } => Err(WarmError::Invalid("an image has no files")),
         }
     }
@@ -176,7 +171,7 @@ impl Warmer {
             .append_pair("name", name)
             .append_pair("path", path)
             .finish();
-        let (body, _) = self
+        let body = self
             .client
             .get_json(&format!("{MIRROR_PATH}?{query}"), &headers)
             .await?;
@@ -184,69 +179,57 @@ impl Warmer {
             .map_err(|_| WarmError::Invalid("the answer is not JSON: is this a mirror port?"))
     }
 
-    async fn list_repository(&self, info: &Route, wanted: &str) -> Result<Vec<Item>, WarmError> {
-        let files = self.list_files(info, wanted).await?;
-        let repository = info.repository();
+    async fn list_repository(&self, at: &Repository) -> Result<Vec<Item>, WarmError> {
+        let files = self.list_files(at).await?;
         // Manifests describe only the default branch.
-        let is_default = info.revision.as_deref() == Some("main");
-        let name = repository.strip_prefix("models/");
-        let Some(name) = name.filter(|_| is_default && gguf::has_gguf(&files)) else {
+        if at.kind != "models" || at.revision != "main" || !gguf::has_gguf(&files) {
             return Ok(files);
-        };
-        let blobs = gguf::list_blobs(&self.client, name, &files).await;
+        }
+        let blobs = gguf::list_blobs(&self.client, &at.id, &files).await;
         drop(files);
         // A hub that has refused a manifest has thereby withdrawn its earlier responses.
-        let mut items = self.list_files(info, wanted).await?;
+        let mut items = self.list_files(at).await?;
         items.extend(blobs);
         Ok(items)
     }
 
-    async fn list_files(&self, info: &Route, wanted: &str) -> Result<Vec<Item>, WarmError> {
+    async fn list_files(&self, at: &Repository) -> Result<Vec<Item>, WarmError> {
         let headers = with_login(HeaderMap::new(), self.logins.hub.as_ref());
-        let (description, _) = self.client.get_json(&info.path(), &headers).await?;
+        let api = HubApi {
+            client: &self.client,
+            headers: &headers,
+        };
+        let revision = hub::revision(&api, at).await?;
         // llama.cpp finds the commit there. Not every hub has this list.
-        let mut refs = info.with(Operation::Refs, "");
-        refs.revision = None;
-        let _ = self.client.get_json(&refs.path(), &headers).await;
-        let commit = parse(&description)?.get("sha").string();
-        let commit = commit.filter(|sha| sha.len() <= MAX_NAME_BYTES);
-        drop(description);
-        let at = info.at(&commit.ok_or(WarmError::Invalid("the hub names no commit"))?);
-        let tree = at.with(Operation::Tree, "").path();
-        let mut next = Some(format!("{tree}?recursive=true&expand=false"));
-        let mut items = Items::default();
-        for _ in 0..MAX_DOCUMENTS {
-            let Some(target) = next else {
-                return items.finish("no file matches".into());
-            };
-            let page;
-            (page, next) = self.client.get_json(&target, &headers).await?;
-            for entry in parse(&page)?.items() {
-                if !entry.get("type").is_string("file") {
-                    continue;
-                }
-                let name = entry
-                    .get("path")
-                    .string()
-                    .filter(|path| path.len() <= MAX_NAME_BYTES);
-                let name = name.ok_or(WarmError::Invalid("the hub lists an invalid file name"))?;
-                if selects_file(wanted, &name) {
-                    let oid = entry
-                        .get("lfs")
-                        .get("oid")
-                        .string()
-                        .or_else(|| entry.get("oid").string());
-                    items.push(Item {
-                        digest: oid.and_then(|oid| Some(Digest::of_etag(&oid)?.to_text())),
-                        size: entry.get("size").as_u64().unwrap_or(0),
-                        target: at.with(Operation::File, &name).path(),
-                        name,
-                        headers: headers.clone(),
-                    })?;
-                }
+        let refs = format!("/api/{}/{}/refs", at.kind, at.id);
+        let _ = self.client.get_json(&refs, &headers).await;
+        let listed = match at.path.split_once('*') {
+            _ if revision
+                .file_count()
+                .is_some_and(|count| count <= MAX_LISTED_WHOLE) =>
+            {
+                ""
             }
-        }
-        Err(WarmError::Invalid("the repository has too many files"))
+            Some((start, _)) => start.rsplit_once('/').unwrap_or_default().0,
+            None => &at.path,
+        };
+        let mut items = Items::default();
+        let add = |file: Entry| {
+            if !selects_file(&at.path, &file.path) {
+                return Ok(());
+            }
+            items.push(Item {
+                digest: file
+                    .hash
+                    .and_then(|hash| Some(Digest::of_etag(&hash)?.to_text())),
+                size: file.size,
+                target: file_target(at, &revision.commit, &file.path),
+                name: file.path,
+                headers: headers.clone(),
+            })
+        };
+        hub::files(&api, at, &revision, listed, add).await?;
+        items.finish("no file matches".into())
     }
 
     async fn list_blobs(
@@ -273,7 +256,7 @@ impl Warmer {
                     "the image has nothing for {platform}: use --platform"
                 ));
             };
-            let (body, _) = self.client.get_json(&target(&manifest), &headers).await?;
+            let body = self.client.get_json(&target(&manifest), &headers).await?;
             let document = parse(&body)?;
             let children = document.get("manifests").items();
             let children = children.filter(|child| is_for(child.get("platform"), platform));

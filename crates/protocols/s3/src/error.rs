@@ -20,8 +20,15 @@ pub(crate) struct S3Error {
     message: Cow<'static, str>,
     /// A further element of the document, which some clients read.
     pub(crate) detail: Option<(&'static str, String)>,
-    /// The seconds for which the client should wait.
-    pub(crate) retry_after: Option<u64>,
+    pub(crate) pause: Option<Pause>,
+}
+
+/// The time for which a client should wait.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Pause {
+    pub(crate) seconds: u64,
+    /// True if a hub's rate limit ends then. The library waits for that, but not for a store that may be down.
+    pub(crate) is_hub_limit: bool,
 }
 
 macro_rules! errors {
@@ -32,7 +39,7 @@ macro_rules! errors {
                 code: Cow::Borrowed($code),
                 message: Cow::Borrowed($message),
                 detail: None,
-                retry_after: None,
+                pause: None,
             };)*
         }
     };
@@ -87,7 +94,7 @@ impl S3Error {
             code: code.into(),
             message: format!("The origin replied: {message}").into(),
             detail: None,
-            retry_after: None,
+            pause: None,
         }
     }
 

@@ -12,6 +12,7 @@ use infinicache_daemon::follow;
 use infinicache_host::{clock, random};
 use infinicache_http::{ByteStream, Handler, Request, Response, Store, content_range};
 use infinicache_origin::KeyOrigins;
+use infinicache_web::rate_limit;
 use infinicache_wire::HiddenDatabase;
 use tracing::debug;
 
@@ -21,7 +22,7 @@ use crate::{
     buckets::Buckets,
     call::{Call, Services},
     direct,
-    error::{Result, S3Error},
+    error::{Pause, Result, S3Error},
     multipart::{complete, listing, part_copy, parts},
     operations::{bucket, contents, copy, delete, get, list, put, tags},
     options::S3Options,
@@ -114,16 +115,23 @@ impl Gateway {
         let (bucket, key) = (call.bucket.clone(), call.target.key.clone());
         run(operation, call, body).await.map_err(|mut error| {
             if error.status() == StatusCode::SERVICE_UNAVAILABLE {
-                error.retry_after = self.requested_wait(&bucket.stored_key(&key));
+                error.pause = self.requested_pause(&bucket.stored_key(&key));
             }
             error
         })
     }
 
-    /// Returns the seconds for which the origin of a stored key has asked this process to wait.
-    fn requested_wait(&self, key: &Bytes) -> Option<u64> {
-        let until = self.services.buckets.origin(key)?.origin.down_until()?;
-        Some(until.checked_duration_since(clock::now())?.as_secs() + 1)
+    /// Returns the pause for which the origin of a stored key has asked this process.
+    fn requested_pause(&self, key: &Bytes) -> Option<Pause> {
+        let origin = &self.services.buckets.origin(key)?.origin;
+        Some(Pause {
+            seconds: origin
+                .down_until()?
+                .checked_duration_since(clock::now())?
+                .as_secs()
+                + 1,
+            is_hub_limit: origin.is_hub(),
+        })
     }
 }
 
@@ -181,10 +189,16 @@ fn error_response(error: &S3Error, request_id: &str) -> Response {
     xml.text("RequestId", request_id);
     let mut response = response::document(xml);
     *response.status_mut() = error.status();
-    if let Some(seconds) = error.retry_after {
-        response
-            .headers_mut()
-            .insert(header::RETRY_AFTER, seconds.into());
+    if let Some(Pause {
+        seconds,
+        is_hub_limit,
+    }) = error.pause
+    {
+        let headers = response.headers_mut();
+        headers.insert(header::RETRY_AFTER, seconds.into());
+        if is_hub_limit {
+            headers.insert("ratelimit", rate_limit::exhausted("origin", seconds));
+        }
     }
     if let Some((get::ACTUAL_SIZE, size)) = &error.detail {
         let range = content_range(&(0..0), size.parse().unwrap_or(0));

@@ -14,7 +14,8 @@ fn read(bytes: Bytes) -> Option<(u64, Vec<batch::LogRecord>)> {
 fuzz_target!(|bytes: &[u8]| {
     infinicache_origin::check_response_headers(bytes);
     infinicache_origin::check_list_document(bytes);
-    infinicache_origin::check_hub_input(bytes);
+    infinicache_hub::check_hub_input(bytes);
+    infinicache_web::json::check_against_tree(bytes);
     infinicache_origin::check_credentials_file(bytes);
     if let Some((time, records)) = read(Bytes::copy_from_slice(bytes)) {
         let written = batch::encode(0, time, records.clone());

@@ -11,7 +11,7 @@ use infinicache_host::text::unquote;
 use infinicache_mirror::warm::{Artifact, Logins, WarmError};
 
 use crate::{
-    connect::Servers,
+    connect::{Servers, hub_login},
     directory::batch::{Batch, Concurrency, with_retries},
     exit::ExitReason,
     progress::Progress,
@@ -38,8 +38,8 @@ impl Mirrored {
         is_quiet: bool,
     ) -> Result<usize> {
         let logins = Logins {
-            hub: login("HF_TOKEN", "a token", bearer)?,
-            registry: login("INFINICACHE_REGISTRY_AUTH", "USER:PASSWORD", basic)?,
+            hub: hub_login()?,
+            registry: registry_login()?,
         };
         let invalid = |error| ExitReason::Invalid(format!("--mirror-url: {error}"));
         let warmer = servers.warmer(mirror_url, logins).map_err(invalid)?;
@@ -86,31 +86,19 @@ impl Mirrored {
     }
 }
 
-/// Returns the `Authorization` header for the value of `variable`, if that is set. The error does
+/// Returns the `Authorization` header for `INFINICACHE_REGISTRY_AUTH`, if that is set. The error does
 /// not repeat the value.
-fn login(
-    variable: &str,
-    expected: &str,
-    header_of: fn(&str) -> Option<String>,
-) -> Result<Option<HeaderValue>> {
+fn registry_login() -> Result<Option<HeaderValue>> {
+    let variable = "INFINICACHE_REGISTRY_AUTH";
     let value = env::var_os(variable).unwrap_or_default();
     let value = value.to_str().map(unquote);
     if value == Some("") {
         return Ok(None);
     }
     let header = value.filter(|it| !it.contains(char::is_control));
-    let header = header.and_then(header_of).and_then(|it| it.try_into().ok());
-    let invalid = || ExitReason::Invalid(format!("{variable}: expected {expected} on one line"));
+    let header = header.and_then(basic).and_then(|it| it.try_into().ok());
+    let invalid = || ExitReason::Invalid(format!("{variable}: expected USER:PASSWORD on one line"));
     Ok(Some(header.ok_or_else(invalid)?))
-}
-
-fn bearer(text: &str) -> Option<String> {
-    let token = match text.split_once(' ') {
-        Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => token.trim(),
-        _ => text,
-    };
-    let is_valid = token.bytes().all(|it| it.is_ascii_graphic());
-    is_valid.then(|| format!("Bearer {token}"))
 }
 
 /// Accepts `USER:PASSWORD`, or the Base64 of that as Docker's `config.json` has it.
@@ -130,7 +118,7 @@ pub(in crate::command) fn with_status(error: WarmError) -> anyhow::Error {
         WarmError::Status(status, _) => status.as_u16(),
         WarmError::NoMatch(_) => 404,
         WarmError::NotKept => 403,
-        WarmError::Connection(_) => 503,
+        WarmError::Connection(_) | WarmError::RateLimit(_) => 503,
         WarmError::Invalid(_) => return error.into(),
     };
     let summary = format!("{:#}", anyhow::Error::new(error));

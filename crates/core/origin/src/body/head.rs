@@ -1,16 +1,12 @@
 //! Interprets the status and headers of a response.
 
-use std::{
-    collections::BTreeMap,
-    ops::Range,
-    time::{Duration, UNIX_EPOCH},
-};
+use std::{collections::BTreeMap, ops::Range, time::UNIX_EPOCH};
 
 use hyper::{
     HeaderMap, StatusCode,
     header::{
         ACCEPT_RANGES, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, DATE, ETAG,
-        HeaderName, LAST_MODIFIED, RETRY_AFTER, TRANSFER_ENCODING,
+        HeaderName, LAST_MODIFIED, TRANSFER_ENCODING,
     },
 };
 use infinicache_host::clock;
@@ -174,17 +170,6 @@ fn content_range(text: &str) -> Option<(Range<u64>, u64)> {
     (first <= last && last < size).then(|| (first..last + 1, size))
 }
 
-/// Returns the pause that `Retry-After` asks for.
-pub(crate) fn retry_after(headers: &HeaderMap) -> Option<Duration> {
-    if let Ok(seconds) = text(headers, RETRY_AFTER)?.parse::<f64>() {
-        return Duration::try_from_secs_f64(seconds).ok();
-    }
-    // The origin's own clock is the better reference, if the two differ.
-    let now = date(headers, DATE).unwrap_or_else(clock::unix_seconds);
-    let seconds = date(headers, RETRY_AFTER)?.saturating_sub(now);
-    Some(Duration::from_secs(seconds))
-}
-
 fn text(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
     let text = headers.get(name)?.to_str().ok()?.trim();
     (text.len() <= MAX_HEADER_LEN).then_some(text)
@@ -211,7 +196,7 @@ pub fn check_response_headers(bytes: &[u8]) {
     };
     let lines = bytes.split(|it| *it == b'\n').take(100);
     let headers: HeaderMap = lines.filter_map(header).collect();
-    let _ = retry_after(&headers);
+    let _ = infinicache_web::rate_limit::requested_wait(StatusCode::TOO_MANY_REQUESTS, &headers);
     let revision = Revision::parse(&String::from_utf8_lossy(bytes));
     assert_eq!(Revision::parse(&revision.to_string()), revision);
     for status in [StatusCode::OK, StatusCode::PARTIAL_CONTENT] {
@@ -238,25 +223,6 @@ mod tests {
     use proptest::{prelude::*, test_runner::RngSeed};
 
     use super::*;
-
-    #[test]
-    fn retry_after_is_seconds_or_a_date_on_the_origins_clock() {
-        for (value, seconds) in [
-            ("7", Some(7)),
-            ("Sun, 06 Nov 1994 08:49:40 GMT", Some(3)),
-            ("Sun, 06 Nov 1994 08:00:00 GMT", Some(0)),
-            ("-1", None),
-            ("NaN", None),
-            ("soon", None),
-        ] {
-            let headers = HeaderMap::from_iter([
-                (DATE, "Sun, 06 Nov 1994 08:49:37 GMT".parse().unwrap()),
-                (RETRY_AFTER, value.parse().unwrap()),
-            ]);
-            let expected = seconds.map(Duration::from_secs);
-            assert_eq!(retry_after(&headers), expected, "{value}");
-        }
-    }
 
     proptest! {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]

@@ -2,10 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
+use infinicache_hub::Repository;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use url::Url;
 
-use crate::{error::OriginError, hub::name::HubName};
+use crate::error::OriginError;
 
 const KEY: &str = "{key}";
 
@@ -27,7 +28,7 @@ const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
 /// Where an origin's objects are.
 pub(crate) enum Location {
     Web(WebLocation),
-    Hub(HubName),
+    Hub(Repository),
     /// A bucket and a prefix.
     Store(Url),
     Directory(PathBuf),
@@ -156,7 +157,7 @@ pub(crate) fn parse(template: &str) -> Result<(Location, Naming), OriginError> {
             end: query.to_owned(),
         }),
         "s3" | "gs" | "az" => Location::Store(parse_url(&format!("{scheme}://{path}"))?),
-        "hf" => match HubName::parse(path) {
+        "hf" => match Repository::parse(path).filter(|name| name.id.contains('/')) {
             Some(name) => Location::Hub(name),
             None => return invalid("expected hf://[datasets/]OWNER/NAME[@REVISION][/DIRECTORY]"),
         },

@@ -16,10 +16,14 @@ use hyper::{
     StatusCode,
     header::{CONTENT_TYPE, ETAG, LAST_MODIFIED},
 };
+use infinicache_hub::{
+    FileInfo, HubError, PUBLIC_HUB, PUBLIC_HUB_DOWNLOADS, Refusal, Repository, file_target,
+};
+use infinicache_web::link::lead_or_wait;
 use parking_lot::Mutex;
 
 use super::{
-    documents::{LINKED_SIZE, ResolvedFile, check_access},
+    errors::{check_access, convert},
     tree::HubTree,
 };
 use crate::{
@@ -30,9 +34,7 @@ use crate::{
     },
     error::OriginError,
     http::HttpPool,
-    hub::name::{HubName, PUBLIC_HUB, PUBLIC_HUB_DOWNLOADS},
     kind::Kind,
-    link::lead_or_wait,
     source::{Request, Response, Source, empty_response},
     web::WebServer,
 };
@@ -47,7 +49,7 @@ pub(crate) struct HubFiles {
     revision: String,
     at_revision: WebLocation,
     /// The resolved files by path, oldest first.
-    versions: Mutex<VecDeque<(String, ResolvedFile)>>,
+    versions: Mutex<VecDeque<(String, FileInfo)>>,
     /// A lock for each path that is being resolved.
     resolving: Mutex<Vec<(String, Weak<tokio::sync::Mutex<()>>)>>,
 }
@@ -55,7 +57,7 @@ pub(crate) struct HubFiles {
 impl HubFiles {
     /// Returns the files and the listing of `name`, which share their connections.
     pub(crate) fn open(
-        name: HubName,
+        name: Repository,
         settings: &OriginSettings,
         pool: HttpPool,
     ) -> Result<(Self, HubTree), OriginError> {
@@ -66,20 +68,18 @@ impl HubFiles {
             let hosts = PUBLIC_HUB_DOWNLOADS.iter().flat_map(|it| it.parse());
             settings.redirect_hosts.extend(hosts);
         }
-        let repository = format!("{}/{}", name.kind, name.repository);
-        let short = repository.strip_prefix("models/").unwrap_or(&repository);
-        let resolve = format!("{hub}/{short}/resolve");
+        let resolve = format!("{hub}/{}/resolve", name.full_name());
+        let at_revision = format!("{hub}{}", file_target(&name, &name.revision, ""));
         let server = Arc::new(WebServer::new(
             WebLocation::below(&resolve)?,
             &settings,
             pool,
         )?);
         server.expect_links();
-        let api = format!("{hub}/api/{repository}");
-        let tree = HubTree::new(server.clone(), &api, &name.revision)?;
+        let tree = HubTree::new(server.clone(), hub, name.clone());
         let files = Self {
             server,
-            at_revision: WebLocation::below(&format!("{resolve}/{}", name.revision))?,
+            at_revision: WebLocation::below(at_revision.trim_end_matches('/'))?,
             revision: name.revision,
             versions: Mutex::default(),
             resolving: Mutex::default(),
@@ -88,10 +88,10 @@ impl HubFiles {
     }
 
     /// Returns the version that `request` asks for, if the hub need not be asked for it.
-    fn remembered(&self, request: &Request) -> Option<ResolvedFile> {
+    fn remembered(&self, request: &Request) -> Option<FileInfo> {
         let versions = self.versions.lock();
-        let is_wanted = |it: &&ResolvedFile| {
-            it.commit == self.revision || request.if_match.as_ref() == Some(&it.etag)
+        let is_wanted = |it: &&FileInfo| {
+            it.commit == self.revision || request.if_match == Some(quoted_etag(it))
         };
         let of_file = versions.iter().filter(|it| it.0 == request.name);
         of_file.map(|it| &it.1).find(is_wanted).cloned()
@@ -110,7 +110,7 @@ impl HubFiles {
             })
     }
 
-    fn remember(&self, name: &str, version: &ResolvedFile) {
+    fn remember(&self, name: &str, version: &FileInfo) {
         let mut versions = self.versions.lock();
         versions.retain(|it| it.0 != name || it.1.etag != version.etag);
         versions.push_back((name.to_owned(), version.clone()));
@@ -120,13 +120,14 @@ impl HubFiles {
     }
 
     /// Answers `request` from one version of its file.
-    async fn read(&self, request: &Request, file: &ResolvedFile) -> Result<Response, OriginError> {
-        if request.if_match.as_ref().is_some_and(|it| *it != file.etag) {
+    async fn read(&self, request: &Request, file: &FileInfo) -> Result<Response, OriginError> {
+        let etag = quoted_etag(file);
+        if request.if_match.as_ref().is_some_and(|it| *it != etag) {
             return Ok(empty_response(StatusCode::PRECONDITION_FAILED));
-        } else if request.if_none_match.as_ref() == Some(&file.etag) {
+        } else if request.if_none_match.as_ref() == Some(&etag) {
             return Ok(empty_response(StatusCode::NOT_MODIFIED));
         } else if let Some(size) = file.size.filter(|it| request.is_head || *it == 0) {
-            return Ok(request.respond(&file.etag, size, |_| stream::empty().boxed()));
+            return Ok(request.respond(&etag, size, |_| stream::empty().boxed()));
         }
         let download = Request {
             name: format!("{}/{}", file.commit, request.name),
@@ -143,13 +144,17 @@ impl HubFiles {
                 return Err(OriginError::InvalidResponse(text.into()));
             }
             let headers = response.headers_mut();
-            headers.insert(ETAG, file.etag.parse().expect("a hash is a header value"));
+            headers.insert(ETAG, etag.parse().expect("it has come from a header"));
             // Listings and `HEAD` have neither.
             headers.remove(LAST_MODIFIED);
             headers.remove(CONTENT_TYPE);
         }
         Ok(response)
     }
+}
+
+fn quoted_etag(file: &FileInfo) -> String {
+    format!("\"{}\"", file.etag)
 }
 
 #[async_trait]
@@ -175,8 +180,8 @@ impl Source for HubFiles {
             ..Request::default()
         };
         let url = self.at_revision.url(&request.name)?;
-        let (response, _) = self.server.fetch(url, &head, Some(LINKED_SIZE)).await?;
-        let access = check_access(response.status(), response.headers());
+        let (response, _) = self.server.fetch(url, &head, Kind::Hub).await?;
+        let access = check_access(&Refusal::of(response.status(), response.headers()));
         if access.is_err() || response.status() == StatusCode::FORBIDDEN {
             self.server.forget_links();
         }
@@ -184,7 +189,11 @@ impl Source for HubFiles {
         if !response.status().is_success() && !response.status().is_redirection() {
             return Ok(response);
         }
-        let version = ResolvedFile::parse(response.status(), response.headers())?;
+        let own = Head::parse(response.status(), response.headers(), Kind::Hub)?.info;
+        let own_size = own.size.filter(|_| response.status().is_success());
+        let version = FileInfo::parse(response.headers(), own_size, true);
+        let missing = || convert(HubError::Missing("the file's commit and hash"));
+        let version = version.ok_or_else(missing)?;
         self.remember(&request.name, &version);
         drop(permit);
         self.read(request, &version).await
@@ -200,7 +209,7 @@ impl fmt::Debug for HubFiles {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::web::Target;
+    use crate::web::target::Target;
 
     #[test]
     fn only_the_public_hub_may_redirect_to_its_download_hosts() {
@@ -217,7 +226,7 @@ mod tests {
                 endpoint: endpoint.map(Into::into),
                 ..OriginSettings::default()
             };
-            let name = HubName::parse("o/n").unwrap();
+            let name = Repository::parse("o/n").unwrap();
             let (files, _) = HubFiles::open(name, &settings, HttpPool::new(None)).unwrap();
             let from = Target {
                 url: files.at_revision.url("f").unwrap(),

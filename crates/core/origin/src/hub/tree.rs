@@ -5,17 +5,17 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use hyper::{StatusCode, header::LINK};
+use hyper::Method;
+use infinicache_hub::{self as hub, Entry, EntryKind, HubError, Refusal, Repository, Transport};
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, Semaphore};
-use url::Url;
 
-use super::documents::{check_access, is_hash, missing, parse_commit, parse_entries};
+use super::errors::{check_access, convert};
 use crate::{
-    client::{Attempts, Client, Reply},
-    config::template::{Naming, WebLocation, parse_url},
+    client::{Attempts, Client},
+    config::template::{Naming, parse_url},
     error::OriginError,
-    headers::next_link,
+    kind::Kind,
     listing::{ListQuery, ListedObject, MAX_OBJECTS, ObjectPage, PageBuilder},
     object::Priority,
     source::Request,
@@ -24,9 +24,6 @@ use crate::{
 
 /// The maximum size of a response in bytes.
 const MAX_DOCUMENT_BYTES: usize = 16 << 20;
-
-/// The maximum number of the hub's pages for one directory.
-const MAX_PAGES: usize = 2000;
 
 /// The maximum size of the names in one directory, and in all that are kept.
 const MAX_NAME_BYTES: usize = 32 << 20;
@@ -48,33 +45,58 @@ struct Directory {
     name_bytes: usize,
 }
 
+impl Directory {
+    fn add(&mut self, entry: Entry) -> Result<(), OriginError> {
+        let key = match entry.kind {
+            EntryKind::Directory => [&entry.path, "/"].concat(),
+            _ => entry.path,
+        };
+        self.name_bytes += key.len();
+        if self.entries.len() == MAX_OBJECTS || self.name_bytes > MAX_NAME_BYTES {
+            return Err(OriginError::InvalidResponse(format!(
+                "the directory has more than {MAX_OBJECTS} entries or {} MiB of names: list a subdirectory",
+                MAX_NAME_BYTES >> 20
+            )));
+        }
+        self.entries.push(ListedObject {
+            key,
+            size: entry.size,
+            etag: entry.hash.map(|hash| format!("\"{hash}\"")),
+            last_modified: None,
+            storage_class: None,
+        });
+        Ok(())
+    }
+}
+
+/// The parameters of a listing.
+#[derive(Clone, PartialEq)]
+struct Listing {
+    commit: String,
+    directory: String,
+    is_recursive: bool,
+}
+
 /// The directories of one revision.
 pub(crate) struct HubTree {
     server: Arc<WebServer>,
-    revision: String,
-    revision_url: Url,
-    /// Its objects are called `COMMIT/DIRECTORY`.
-    trees: WebLocation,
-    /// The directories by the URL of their first page, oldest first.
-    kept: Mutex<VecDeque<(Url, Entries)>>,
+    /// The hub's URL, without a trailing slash.
+    url: String,
+    repository: Repository,
+    /// Oldest first.
+    kept: Mutex<VecDeque<(Listing, Entries)>>,
     read_permits: Semaphore,
 }
 
 impl HubTree {
-    /// Creates the listing of the repository whose API is at the URL `api`.
-    pub(super) fn new(
-        server: Arc<WebServer>,
-        api: &str,
-        revision: &str,
-    ) -> Result<Self, OriginError> {
-        Ok(Self {
+    pub(super) fn new(server: Arc<WebServer>, url: String, repository: Repository) -> Self {
+        Self {
             server,
-            revision: revision.to_owned(),
-            revision_url: parse_url(&format!("{api}/revision/{revision}?expand=sha"))?,
-            trees: WebLocation::below(&format!("{api}/tree"))?,
+            url,
+            repository,
             kept: Mutex::default(),
             read_permits: Semaphore::new(CONCURRENT_READS),
-        })
+        }
     }
 
     /// Returns a page of the revision's current commit.
@@ -84,15 +106,15 @@ impl HubTree {
         naming: &Naming,
         query: ListQuery,
     ) -> Result<ObjectPage, OriginError> {
-        let mut path = self.commit(client).await?;
-        if let Some((directory, _)) = query.prefix.rsplit_once('/') {
-            path.extend(["/", directory]);
-        }
-        let mut url = self.trees.url(&path)?;
-        let is_recursive = query.delimiter != "/";
-        url.set_query(Some(&format!("recursive={is_recursive}&expand=false")));
-        let entries = self.entries(&url);
-        let directory = entries.get_or_try_init(|| self.read(client, url)).await?;
+        let api = Api { tree: self, client };
+        let (directory, _) = query.prefix.rsplit_once('/').unwrap_or_default();
+        let listing = Listing {
+            commit: hub::commit(&api, &self.repository).await?,
+            directory: directory.to_owned(),
+            is_recursive: query.delimiter != "/",
+        };
+        let entries = self.entries(&listing);
+        let directory = entries.get_or_try_init(|| self.read(&api, listing)).await?;
         self.shrink();
         let mut page = PageBuilder::new(query);
         for entry in &directory.entries {
@@ -110,25 +132,17 @@ impl HubTree {
         Ok(page.finish())
     }
 
-    async fn commit(&self, client: &Client) -> Result<String, OriginError> {
-        if is_hash(&self.revision) {
-            return Ok(self.revision.clone());
-        }
-        let (_, body) = self.get(client, &self.revision_url).await?;
-        parse_commit(&body)
-    }
-
-    /// Returns the place for the entries at `url`. A new one may displace the oldest.
-    fn entries(&self, url: &Url) -> Entries {
+    /// Returns the place for the entries of `listing`. A new one may displace the oldest.
+    fn entries(&self, listing: &Listing) -> Entries {
         let mut kept = self.kept.lock();
-        if let Some((_, entries)) = kept.iter().find(|it| it.0 == *url) {
+        if let Some((_, entries)) = kept.iter().find(|it| it.0 == *listing) {
             return entries.clone();
         }
         if kept.len() >= MAX_KEPT {
             kept.pop_front();
         }
         let entries = Entries::default();
-        kept.push_back((url.clone(), entries.clone()));
+        kept.push_back((listing.clone(), entries.clone()));
         entries
     }
 
@@ -149,57 +163,60 @@ impl HubTree {
         }
     }
 
-    async fn read(&self, client: &Client, mut url: Url) -> Result<Directory, OriginError> {
+    async fn read(&self, api: &Api<'_>, listing: Listing) -> Result<Directory, OriginError> {
         // The time limit of the listing covers this wait.
         let _permit = self.read_permits.acquire().await;
         let mut directory = Directory::default();
-        'pages: for _ in 0..MAX_PAGES {
-            let (reply, body) = self.get(client, &url).await?;
-            let code = reply.headers.get("x-error-code");
-            if directory.entries.is_empty() && code.is_some_and(|it| it == "EntryNotFound") {
-                return Ok(directory);
-            }
-            for entry in parse_entries(&body) {
-                let entry = entry?;
-                directory.name_bytes += entry.key.len();
-                if directory.entries.len() == MAX_OBJECTS || directory.name_bytes > MAX_NAME_BYTES {
-                    break 'pages;
-                }
-                directory.entries.push(entry);
-            }
-            let mut links = reply.headers.get_all(LINK).into_iter();
-            let Some(next) = links.find_map(|it| next_link(it.to_str().ok()?)) else {
-                directory.entries.sort_by(|a, b| a.key.cmp(&b.key));
-                return Ok(directory);
-            };
-            // Only the cursor is used: a hub behind a proxy may not know its own address.
-            let (_, query) = next.split_once('?').ok_or_else(|| missing("a cursor"))?;
-            url.set_query(Some(query));
-        }
-        Err(OriginError::InvalidResponse(format!(
-            "the directory has more than {MAX_OBJECTS} entries, {MAX_PAGES} pages or {} MiB of names: list a subdirectory",
-            MAX_NAME_BYTES >> 20
-        )))
+        let Listing {
+            commit,
+            directory: path,
+            is_recursive,
+        } = listing;
+        let add = |entry| directory.add(entry);
+        hub::list(api, &self.repository, &commit, &path, is_recursive, add).await?;
+        directory.entries.sort_by(|a, b| a.key.cmp(&b.key));
+        Ok(directory)
     }
+}
 
-    /// Returns a response with the status 200 or 404, and its body.
-    async fn get(&self, client: &Client, url: &Url) -> Result<(Reply, Vec<u8>), OriginError> {
-        let request = Request::default();
-        let send = || async { Ok(self.server.fetch(url.clone(), &request, None).await?.0) };
+/// The hub's API, with the origin's limits and retries.
+struct Api<'a> {
+    tree: &'a HubTree,
+    client: &'a Client,
+}
+
+impl Transport for Api<'_> {
+    type Error = OriginError;
+
+    async fn send(&self, method: Method, target: &str) -> Result<hub::Response, OriginError> {
+        let server = &self.tree.server;
+        let url = parse_url(&format!("{}{target}", self.tree.url))?;
+        let request = Request {
+            is_head: method == Method::HEAD,
+            ..Request::default()
+        };
+        let send = || async { Ok(server.fetch(url.clone(), &request, Kind::Hub).await?.0) };
         let mut attempts = Attempts::new(Priority::Metadata);
         loop {
-            let mut reply = client.retry(&send, &mut attempts).await?;
-            check_access(reply.status, &reply.headers)
-                .inspect_err(|_| self.server.forget_links())?;
-            if !matches!(reply.status, StatusCode::OK | StatusCode::NOT_FOUND) {
-                return Err(OriginError::from_status(reply.status));
-            }
+            let mut reply = self.client.retry(&send, &mut attempts).await?;
+            check_access(&Refusal::of(reply.status, &reply.headers))
+                .inspect_err(|_| server.forget_links())?;
             let error = match reply.read_to_end(MAX_DOCUMENT_BYTES).await {
                 Err(error) if error.is_transient() => error,
-                body => return Ok((reply, body?)),
+                body => {
+                    return Ok(hub::Response {
+                        status: reply.status,
+                        headers: reply.headers,
+                        body: body?.into(),
+                    });
+                }
             };
             drop(reply);
-            client.back_off(error, &mut attempts).await?;
+            self.client.back_off(error, &mut attempts).await?;
         }
+    }
+
+    fn convert(&self, error: HubError) -> OriginError {
+        convert(error)
     }
 }

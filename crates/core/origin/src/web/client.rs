@@ -1,6 +1,6 @@
 //! A client for the API of a web server, with the limits, retries and redirects of an origin.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{fmt, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
@@ -15,10 +15,7 @@ use parking_lot::Mutex;
 use url::Url;
 
 use crate::{
-    body::{
-        gzip::Gunzip,
-        head::{self, Head},
-    },
+    body::{gzip::Gunzip, head::Head},
     client::{Attempts, Client, Reply},
     config::{
         OriginSettings,
@@ -31,8 +28,9 @@ use crate::{
     metrics::OriginMetrics,
     source::{Request, Response, Source},
     web::{
-        MAX_REDIRECTS, Target,
+        MAX_REDIRECTS,
         request::{Prepared, WebRequest},
+        target::Target,
         too_many_redirects,
     },
 };
@@ -96,8 +94,8 @@ impl WebClient {
     pub async fn send(&self, request: WebRequest) -> Result<WebResponse, OriginError> {
         let mut attempts = Attempts::new(request.priority);
         attempts.max_retries = request.max_retries.unwrap_or(attempts.max_retries);
-        let link = Mutex::default();
-        let prepared = Arc::new(Prepared { request, link });
+        let target = Mutex::default();
+        let prepared = Arc::new(Prepared { request, target });
         let request = Request {
             prepared: Some(prepared.clone()),
             ..Request::default()
@@ -105,10 +103,10 @@ impl WebClient {
         let reply = self.client.send(&request, &mut attempts).await;
         let reply = reply.inspect_err(|error| self.client.metrics.record_error(error))?;
         let head = Head::parse(reply.status, &reply.headers, Kind::Hub)?;
-        let link = prepared.link.lock().take();
+        let target = prepared.target.lock().take();
         Ok(WebResponse {
             gunzip: head.is_gzip.then(Gunzip::new),
-            link,
+            target,
             head,
             reply,
         })
@@ -153,19 +151,19 @@ impl Sender {
 impl Source for Sender {
     async fn send(&self, request: &Request) -> Result<Response, OriginError> {
         let prepared = request.prepared.as_deref();
-        let Prepared { request, link } = prepared.expect("the client has prepared the request");
+        let Prepared {
+            request,
+            target: last,
+        } = prepared.expect("the client has prepared the request");
         let mut target = Target {
             url: request.url.clone(),
             gets_credentials: true,
         };
         let (mut extensions, _waiting) = (HeaderMap::new(), request.waiting.upgrade());
-        for _ in 0..=MAX_REDIRECTS {
+        for redirects in 0..=MAX_REDIRECTS {
             let mut response = self.send_to(&target, request).await?;
             let headers = response.headers();
-            let is_final = request
-                .final_header
-                .iter()
-                .any(|it| headers.contains_key(it));
+            let is_final = request.is_final.as_ref().is_some_and(|it| it(headers));
             let is_redirect = matches!(response.status().as_u16(), 301..=303 | 307 | 308);
             let location = headers.get(LOCATION).filter(|_| is_redirect && !is_final);
             let next = location.map(|it| target.follow(it.as_bytes(), &request.url, &self.hosts));
@@ -173,7 +171,7 @@ impl Source for Sender {
             let Some(next) = next.filter(|_| !(is_other_host && request.returns_other_redirects))
             else {
                 response.headers_mut().extend(extensions);
-                *link.lock() = (!target.gets_credentials).then_some(target.url);
+                *last.lock() = (redirects > 0).then_some(target);
                 return Ok(response);
             };
             for (name, value) in headers {
@@ -183,7 +181,7 @@ impl Source for Sender {
             }
             target = next?;
             if request.returns_links && !target.gets_credentials {
-                *link.lock() = Some(target.url);
+                *last.lock() = Some(target);
                 return Ok(response);
             }
             let filter = request.redirect_filter.as_ref();
@@ -200,7 +198,7 @@ pub struct WebResponse {
     reply: Reply,
     head: Head,
     gunzip: Option<Gunzip>,
-    link: Option<Url>,
+    target: Option<Target>,
 }
 
 impl WebResponse {
@@ -221,7 +219,13 @@ impl WebResponse {
 
     /// Returns the URL that answered, if a redirect led to another server. It may be signed.
     pub fn link(&self) -> Option<&Url> {
-        self.link.as_ref()
+        let target = self.target.as_ref()?;
+        (!target.gets_credentials).then_some(&target.url)
+    }
+
+    /// Returns the URL that answered, if any redirect led there.
+    pub fn redirected_to(&self) -> Option<&Url> {
+        Some(&self.target.as_ref()?.url)
     }
 
     /// Returns the size of the whole object, if the response states it.
@@ -246,11 +250,6 @@ impl WebResponse {
         let length = number(last)?.checked_sub(first)?.checked_add(1)?;
         let stated = self.header("content-length").and_then(number);
         stated.is_none_or(|it| it == length).then_some(first)
-    }
-
-    /// Returns the pause that `Retry-After` asks for.
-    pub fn retry_after(&self) -> Option<Duration> {
-        head::retry_after(self.headers())
     }
 
     /// Returns the next bytes of the decoded body, or `None` at its end.

@@ -6,17 +6,17 @@ use std::{
 };
 
 use bytes::Bytes;
-use hyper::{
-    HeaderMap, Method,
-    header::{HeaderName, HeaderValue},
-};
+use hyper::{HeaderMap, Method, header::HeaderValue};
 use parking_lot::Mutex;
 use url::Url;
 
-use crate::object::Priority;
+use crate::{object::Priority, web::target::Target};
 
 /// Returns whether a request may be redirected to a URL of its own server.
 pub type RedirectFilter = Arc<dyn Fn(&Url) -> bool + Send + Sync>;
+
+/// Returns whether a response has certain headers.
+pub type HeaderFilter = Arc<dyn Fn(&HeaderMap) -> bool + Send + Sync>;
 
 /// A request for a [`WebClient`](crate::WebClient). It must be safe to repeat.
 #[derive(Clone)]
@@ -31,8 +31,8 @@ pub struct WebRequest {
     pub authorization: Option<HeaderValue>,
     /// The body.
     pub body: Bytes,
-    /// A redirect that has this header is returned instead of followed.
-    pub final_header: Option<HeaderName>,
+    /// A redirect that this accepts is returned instead of followed.
+    pub is_final: Option<HeaderFilter>,
     /// A redirect that this rejects fails with [`OriginError::Denied`](crate::OriginError::Denied).
     pub redirect_filter: Option<RedirectFilter>,
     /// Whether a redirect to a host that is not allowed is returned, instead of being an error.
@@ -57,7 +57,7 @@ impl WebRequest {
             headers: HeaderMap::new(),
             authorization: None,
             body: Bytes::new(),
-            final_header: None,
+            is_final: None,
             redirect_filter: None,
             returns_other_redirects: false,
             returns_links: false,
@@ -78,8 +78,8 @@ impl fmt::Debug for WebRequest {
 /// A request in progress.
 pub(crate) struct Prepared {
     pub(crate) request: WebRequest,
-    /// The URL that gave the last response, if a redirect led away from the request's server.
-    pub(crate) link: Mutex<Option<Url>>,
+    /// The target of the last redirect that was followed, or returned as a link.
+    pub(crate) target: Mutex<Option<Target>>,
 }
 
 impl fmt::Debug for Prepared {

@@ -15,10 +15,8 @@ use http::{
     header::{ACCEPT, RANGE},
 };
 use infinicache_host::clock;
-use infinicache_origin::{
-    OriginError, Priority, WebRequest, WebResponse,
-    link::{DownloadLink, Handling, RangeRequests},
-};
+use infinicache_origin::{OriginError, Priority, WebRequest, WebResponse};
+use infinicache_web::link::{DownloadLink, Handling, RangeRequests};
 use parking_lot::Mutex;
 use url::Url;
 
@@ -70,8 +68,7 @@ fn is_short(range: &Range<u64>, size: u64) -> bool {
 pub(super) struct Requests {
     pub(super) upstream: Arc<Upstream>,
     pub(super) location: Location,
-    /// It is not shared with other clients, who need their own permission.
-    link: DownloadLink<Url>,
+    link: Arc<DownloadLink<Url>>,
     has_received: AtomicBool,
     last_progress: Mutex<Instant>,
 }
@@ -80,12 +77,12 @@ impl Requests {
     pub(super) fn new(
         upstream: Arc<Upstream>,
         location: Location,
-        expects_link: Arc<AtomicBool>,
+        link: Arc<DownloadLink<Url>>,
     ) -> Self {
         Self {
             upstream,
             location,
-            link: DownloadLink::new(expects_link),
+            link,
             has_received: AtomicBool::new(false),
             last_progress: Mutex::new(clock::now()),
         }
@@ -205,6 +202,7 @@ impl RequestsForRange<'_> {
 #[async_trait]
 impl RangeRequests for RequestsForRange<'_> {
     type Response = WebResponse;
+    type Error = OriginError;
     type Link = Url;
 
     async fn send_to_server(
@@ -241,6 +239,10 @@ impl RangeRequests for RequestsForRange<'_> {
         let Requests {
             upstream, location, ..
         } = self.file;
+        // A hub serves its small files itself, and checks the credentials again.
+        if link.origin() == upstream.spec.url.origin() {
+            return self.send(request).await;
+        }
         upstream.follow(&location.caller, request).await
     }
 

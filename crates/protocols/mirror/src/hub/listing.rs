@@ -10,23 +10,18 @@ use std::{
 
 use bytes::Bytes;
 use http::HeaderValue;
-use infinicache_origin::json::Json;
+use infinicache_hub::{Revision, TREE_QUERY, is_commit};
+use infinicache_web::json::Json;
 use url::form_urlencoded;
 
-use super::route::{Operation, Route, is_commit};
+use super::route::{Operation, Route};
 use crate::{
     request::{MetadataRequest, Stored},
     response::{MAX_BODY_BYTES, MetadataResponse},
 };
 
-/// The query with which `warm` and `snapshot_download` list a commit.
-const QUERY: &str = "recursive=true&expand=false";
-
 /// The maximum number of pages of a listing.
 const MAX_PAGES: usize = 1000;
-
-/// A description that names more files than this may have left some out.
-const MAX_SIBLINGS: usize = 10_000;
 
 const NOT_FOUND: &str = r#"{"error":"Entry not found"}"#;
 
@@ -85,9 +80,10 @@ pub(super) async fn derive<Q: MetadataRequest>(
     let file = route.file();
     let is_absent = |is_match: &dyn Fn(&str) -> bool| match &listing {
         Some(listing) => !listing.entries().any(|entry| is_match(&path_of(entry))),
-        None => description
-            .and_then(siblings)
-            .is_some_and(|paths| !paths.iter().any(|path| is_match(path))),
+        None => info
+            .as_ref()
+            .and_then(|info| Revision::parse(info.body.clone()))
+            .is_some_and(|it| it.file_count().is_some() && !it.names().any(|path| is_match(&path))),
     };
     let (status, document) = match route.operation {
         Operation::File if is_absent(&|it| it == file) => (404, NOT_FOUND.to_owned()),
@@ -134,12 +130,6 @@ pub(super) fn is_open(info: &MetadataResponse) -> bool {
         && description.get("private").as_bool() == Some(false)
         && description.get("gated").as_bool() == Some(false)
         && description.get("disabled").as_bool() != Some(true)
-}
-
-fn siblings(description: Json<'_>) -> Option<Vec<String>> {
-    let files = description.get("siblings").items().take(MAX_SIBLINGS);
-    let paths: Option<Vec<_>> = files.map(|file| file.get("rfilename").string()).collect();
-    paths.filter(|paths| (1..MAX_SIBLINGS).contains(&paths.len()))
 }
 
 fn path_of(entry: Json<'_>) -> String {
@@ -196,7 +186,7 @@ impl Listing {
         new_request: NewRequest<Q>,
     ) -> Option<Self> {
         let tree = route.with(Operation::Tree, "");
-        let mut next_page = new_request(tree.clone(), Some(QUERY));
+        let mut next_page = new_request(tree.clone(), Some(TREE_QUERY));
         let (mut listing, mut bytes) = (
             Self {
                 pages: Vec::new(),

@@ -4,13 +4,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
-use http::{HeaderName, HeaderValue, Method, header::CONTENT_TYPE};
-use infinicache_origin::json::Json;
+use http::{HeaderMap, HeaderValue, Method, header::CONTENT_TYPE};
+use infinicache_hub::{Entry, EntryKind, FileInfo, Revision, is_commit};
+use infinicache_origin::{WebRequest, WebResponse};
+use infinicache_web::json::Json;
 use tokio::sync::OwnedSemaphorePermit;
+use url::Url;
 
 use super::{
     image, listing,
-    route::{Operation, Route, is_commit},
+    route::{Operation, Route},
     xet,
 };
 use crate::{
@@ -32,8 +35,8 @@ const HEADERS: [&str; 5] = [
     "x-total-count",
 ];
 
-/// The maximum length of an ETag, which clients use as a file name.
-const MAX_ETAG_LEN: usize = 200;
+/// The maximum length of a link that is kept with its response. The public hub signs about 1,500 bytes.
+const MAX_LINK_LEN: usize = 8 << 10;
 
 /// A request for a hub's API, or for the metadata of a file.
 #[derive(Clone)]
@@ -51,6 +54,17 @@ pub(super) struct Form {
     pub(super) body: Bytes,
     /// Counts a long body for as long as it is in memory.
     pub(super) _permit: Option<OwnedSemaphorePermit>,
+}
+
+impl Form {
+    /// Makes `request` a `POST` of this.
+    pub(super) fn attach_to(&self, request: &mut WebRequest) {
+        request.method = Method::POST;
+        request.body = self.body.clone();
+        request
+            .headers
+            .insert(CONTENT_TYPE, self.content_type.clone());
+    }
 }
 
 impl HubRequest {
@@ -73,13 +87,24 @@ impl HubRequest {
         upstream: &Upstream,
         caller: &Caller,
     ) -> Result<MetadataResponse, MirrorError> {
+        let (sizes, repository) = (upstream.sizes.clone(), caller.repository.clone());
+        // The redirect for a small file lacks only its size, so following it is rarely worth a request.
+        let linked_size = Arc::new(move |headers: &HeaderMap| {
+            let listed = || {
+                sizes.get(&(
+                    repository.clone(),
+                    FileInfo::linked_etag(headers)?.to_owned(),
+                ))
+            };
+            FileInfo::linked_size(headers).or_else(listed)
+        });
         let mut request = upstream.request(Method::HEAD, &self.route.path());
-        request.final_header = Some(HeaderName::from_static("x-linked-size"));
-        let mut response = upstream.fetch_metadata(caller, request.clone()).await?;
-        let linked_size = response
-            .header("x-linked-size")
-            .and_then(|it| it.parse().ok());
-        let is_final = linked_size.is_some() && response.status().is_redirection();
+        let size_of = linked_size.clone();
+        request.is_final = Some(Arc::new(move |headers| size_of(headers).is_some()));
+        let response = upstream.fetch_metadata(caller, request.clone()).await?;
+        let linked_size =
+            linked_size(response.headers()).filter(|_| response.status().is_redirection());
+        let is_final = linked_size.is_some();
         if !is_final {
             upstream::check(&response)?;
         }
@@ -91,31 +116,24 @@ impl HubRequest {
         if response.status().is_client_error() {
             return Ok(metadata);
         }
-        // The ETag of a download host is another hash than the one that clients expect.
-        let own_etag = response
-            .header("etag")
-            .filter(|_| response.link().is_none());
-        let etag = response
-            .header("x-linked-etag")
-            .or(own_etag)
-            .unwrap_or_default();
-        let etag = format!("\"{}\"", etag.trim_start_matches("W/").trim_matches('"'));
-        metadata.size = linked_size.or(response.size());
+        let incomplete =
+            || MirrorError::invalid("the hub does not state the file's commit, ETag and size");
+        let own_size = linked_size.or(response.size());
+        let file = FileInfo::parse(response.headers(), own_size, response.link().is_none());
+        let file = file.ok_or_else(incomplete)?;
+        metadata.link = link_of(upstream, &request.url, &response, &file.commit);
+        metadata.size = file.size;
+        drop(response);
         if metadata.size.is_none() {
-            drop(response);
             request.method = Method::GET;
-            response = upstream.fetch_metadata(caller, request).await?;
+            let response = upstream.fetch_metadata(caller, request).await?;
             metadata.size = match (response.status().as_u16(), response.size()) {
                 (200, None) => Some(response.bytes(MAX_BODY_BYTES).await?.len() as u64),
                 (status, size) => size.filter(|_| status == 200),
             };
         }
-        let size = metadata
-            .size
-            .filter(|_| metadata.version.is_some() && (3..MAX_ETAG_LEN).contains(&etag.len()));
-        let size = size.ok_or_else(|| {
-            MirrorError::invalid("the hub does not state the file's commit, ETag and size")
-        })?;
+        let size = metadata.size.ok_or_else(incomplete)?;
+        let etag = format!("\"{}\"", file.etag);
         metadata.status = 200;
         let content_type = metadata.header("content-type").filter(|_| !is_final);
         let content_type = content_type
@@ -141,10 +159,7 @@ impl HubRequest {
         let target = self.target();
         let mut request = upstream.request(Method::GET, &target);
         if let Some(form) = &self.form {
-            (request.method, request.body) = (Method::POST, form.body.clone());
-            request
-                .headers
-                .insert(CONTENT_TYPE, form.content_type.clone());
+            form.attach_to(&mut request);
         }
         let response = upstream.send(&upstream.api, caller, request).await?;
         upstream::check(&response)?;
@@ -158,14 +173,45 @@ impl HubRequest {
         if metadata.status != 200 || is_text && !is_markup {
             return Ok(metadata);
         }
-        let document = Json::parse(&metadata.body)
+        Json::parse(&metadata.body)
             .ok_or_else(|| MirrorError::invalid("the hub's answer is not JSON"))?;
         if self.route.operation == Operation::Info {
-            metadata.version = document.get("sha").string().filter(|sha| is_commit(sha));
+            metadata.version = Revision::parse(metadata.body.clone()).map(|it| it.commit);
+        } else if self.route.operation == Operation::Tree {
+            for entry in Entry::parse_page(&metadata.body).flatten() {
+                if let (EntryKind::SmallFile, Some(hash)) = (entry.kind, entry.hash) {
+                    upstream
+                        .sizes
+                        .insert((caller.repository.clone(), hash), entry.size);
+                }
+            }
         }
         metadata.body = xet::remove_fields(&metadata.body);
         Ok(metadata)
     }
+}
+
+/// Returns the URL from which `response` says that the file of `commit` can be downloaded.
+fn link_of(
+    upstream: &Upstream,
+    asked: &Url,
+    response: &WebResponse,
+    commit: &str,
+) -> Option<String> {
+    let url = match response
+        .header("location")
+        .filter(|_| response.status().is_redirection())
+    {
+        Some(location) => {
+            let base = response.redirected_to().unwrap_or(asked);
+            upstream.api.resolve(base, location).ok()?
+        }
+        None => response.redirected_to()?.clone(),
+    };
+    // Any other URL may name the branch, as after a rename, and so lead to another version later.
+    let is_fixed =
+        FileInfo::linked_size(response.headers()).is_some() || url.path().contains(commit);
+    (is_fixed && url.as_str().len() <= MAX_LINK_LEN).then(|| url.into())
 }
 
 impl MetadataRequest for HubRequest {

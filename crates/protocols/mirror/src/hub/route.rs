@@ -1,13 +1,9 @@
 //! The paths of a hub that the mirror caches, and the repositories that other paths belong to.
 
+use infinicache_hub::is_commit;
 use percent_encoding::percent_decode_str;
 
-use crate::{
-    digest::{Digest, is_hex},
-    path,
-    registry::route::is_tag,
-    repositories::HUB_KINDS as KINDS,
-};
+use crate::{digest::Digest, path, registry::route::is_tag, repositories::HUB_KINDS as KINDS};
 
 /// A request about one repository.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,10 +31,6 @@ pub(crate) enum Operation {
     Manifest,
     /// A file of such a model, by its digest.
     Blob,
-}
-
-pub(crate) fn is_commit(revision: &str) -> bool {
-    is_hex(revision, 40)
 }
 
 fn kind_of(name: &str) -> Option<&'static str> {

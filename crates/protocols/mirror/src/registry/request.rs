@@ -12,8 +12,8 @@ use http::{
     header::{ACCEPT, RANGE},
 };
 use infinicache_host::clock;
-use infinicache_origin::json::Json;
 use infinicache_origin::{OriginError, WebRequest, WebResponse};
+use infinicache_web::json::Json;
 use serde::de::IgnoredAny;
 
 use super::route::Resource;

@@ -3,12 +3,10 @@
 use std::{fmt, str::FromStr};
 
 use infinicache_host::text::unquote;
-use infinicache_origin::HubName;
+use infinicache_hub::Repository;
 
 use crate::{
     digest::Digest,
-    hub::route::Route,
-    path,
     registry::route::{self, Resource},
 };
 
@@ -24,12 +22,8 @@ pub struct Artifact {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    Repository {
-        /// The request for the revision's description.
-        info: Route,
-        /// The file or directory to fetch, or an empty text for all. `*` stands for any text.
-        path: String,
-    },
+    /// In its path, `*` stands for any text.
+    Repository(Repository),
     Image {
         registry: Option<String>,
         name: String,
@@ -55,16 +49,6 @@ impl Artifact {
 fn split_scheme(text: &str) -> Option<(String, &str)> {
     let (scheme, rest) = unquote(text).split_once("://")?;
     Some((scheme.to_ascii_lowercase(), rest.trim_matches('/')))
-}
-
-fn parse_repository(text: &str) -> Option<Kind> {
-    let name = HubName::split(text);
-    let repository = path::join(&Vec::from_iter(name.repository.split('/')));
-    let info = format!("/api/{}/{repository}/revision/{}", name.kind, name.revision);
-    Some(Kind::Repository {
-        info: Route::parse(&info)?,
-        path: name.path,
-    })
 }
 
 fn parse_image(text: &str) -> Option<Kind> {
@@ -101,7 +85,7 @@ impl FromStr for Artifact {
     fn from_str(text: &str) -> Result<Self, InvalidArtifact> {
         let (scheme, rest) = split_scheme(text).ok_or(InvalidArtifact)?;
         let kind = match &*scheme {
-            "hf" => parse_repository(rest),
+            "hf" => Repository::parse(rest).map(Kind::Repository),
             "oci" => parse_image(rest),
             _ => None,
         };
@@ -126,7 +110,9 @@ mod tests {
     fn artifacts_name_a_revision_or_a_manifest() {
         let describe = |text: &str| {
             Some(match text.parse::<Artifact>().ok()?.kind {
-                Kind::Repository { info, path } => format!("{} {path}", info.path()),
+                Kind::Repository(at) => {
+                    format!("{} {} {} {}", at.kind, at.id, at.revision, at.path)
+                }
                 Kind::Image {
                     registry,
                     name,
@@ -137,12 +123,12 @@ mod tests {
             })
         };
         for (text, expected) in [
-            ("hf://gpt2", Some("/api/models/gpt2/revision/main ")),
-            ("hf://gpt2@v1/a/b", Some("/api/models/gpt2/revision/v1 a/b")),
-            ("hf://o/n/a@b/", Some("/api/models/o/n/revision/main a@b")),
+            ("hf://gpt2", Some("models gpt2 main ")),
+            ("hf://gpt2@v1/a/b", Some("models gpt2 v1 a/b")),
+            ("hf://o/n/a@b/", Some("models o/n main a@b")),
             (
                 "hf://datasets/o/n@refs/pr/1/a",
-                Some("/api/datasets/o/n/revision/refs%2Fpr%2F1 a"),
+                Some("datasets o/n refs/pr/1 a"),
             ),
             ("oci://a/b", Some("/v2/a/b/manifests/latest ")),
             (
@@ -151,9 +137,9 @@ mod tests {
             ),
             (
                 "\u{feff}\"HF://Datasets/O/n/\"\r\n",
-                Some("/api/datasets/O/n/revision/main "),
+                Some("datasets O/n main "),
             ),
-            ("hf://hf.co/o/n", Some("/api/models/o/n/revision/main ")),
+            ("hf://hf.co/o/n", Some("models o/n main ")),
             (
                 " 'Oci://Index.Docker.io/a:V1/'",
                 Some("/v2/a/manifests/V1 docker.io"),

@@ -4,16 +4,17 @@ use std::{io, path::Path, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use http::{HeaderMap, Method, Request, Response, StatusCode, header::LINK};
+use http::{HeaderMap, Method, Request, Response, StatusCode, response::Parts};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use infinicache_host::{boxed, clock, text::unquote};
 use infinicache_http::{ByteStream, Handler};
+use infinicache_hub::{self as hub, HubError, RateLimitWait, Refusal, Transport, WaitObserver};
 use infinicache_origin::http::{HttpPool, RequestBody};
-use infinicache_origin::json::Json;
+use infinicache_web::{json::Json, rate_limit::requested_wait};
 use url::Url;
 
-use crate::{headers::next_link, mirror::Mirror, response::MAX_BODY_BYTES};
+use crate::{mirror::Mirror, response::MAX_BODY_BYTES};
 
 /// How long the mirror may be silent. It reports a silent upstream itself, after an
 /// `origin-timeout` that may be minutes.
@@ -31,6 +32,9 @@ pub enum WarmError {
     /// The mirror answered with this status and message.
     #[error("{0}{1}")]
     Status(StatusCode, String),
+    /// The upstream limits requests for longer than one waits.
+    #[error("{0}")]
+    RateLimit(String),
     /// The artifact has no such file or platform.
     #[error("{0}")]
     NoMatch(String),
@@ -75,17 +79,26 @@ fn base_url(text: &str) -> Option<String> {
 /// The way to the mirrors.
 #[derive(Debug)]
 pub(super) enum Client {
-    /// The connections to a mirror port, and its URL.
-    Remote(Box<HttpPool>, String),
+    /// The connections to a mirror port, its URL, and the recipient of its rate limits.
+    Remote(Box<HttpPool>, String, WaitObserver),
+    /// It fails at a rate limit, because the leader has other pins to fetch meanwhile.
     Local(Arc<Mirror>),
 }
 
 impl Client {
-    pub(super) fn new(url: &str, authorities: Option<&Path>) -> Result<Self, WarmError> {
+    pub(super) fn new(
+        url: &str,
+        authorities: Option<&Path>,
+        observer: WaitObserver,
+    ) -> Result<Self, WarmError> {
         let expected =
             "expected a URL such as http://127.0.0.1:9001, without credentials or a query";
         let url = base_url(url).ok_or(WarmError::Invalid(expected))?;
-        Ok(Self::Remote(Box::new(HttpPool::trusting(authorities)), url))
+        Ok(Self::Remote(
+            Box::new(HttpPool::trusting(authorities)),
+            url,
+            observer,
+        ))
     }
 
     async fn exchange(
@@ -95,7 +108,7 @@ impl Client {
     ) -> Result<Response<ByteStream>, WarmError> {
         let invalid = |_| WarmError::Invalid("the name is not valid in a URL");
         match self {
-            Self::Remote(pool, url) => {
+            Self::Remote(pool, url, _) => {
                 *request.uri_mut() = format!("{url}{target}").parse().map_err(invalid)?;
                 let response = pool.send(request.map(|()| RequestBody::default())).await;
                 let bytes = |it: Incoming| it.into_data_stream().map_err(io::Error::other).boxed();
@@ -128,11 +141,7 @@ impl Client {
         target: &str,
         headers: &HeaderMap,
     ) -> Result<Response<ByteStream>, WarmError> {
-        let mut request = Request::new(());
-        *request.method_mut() = method;
-        request.headers_mut().clone_from(headers);
-        let response = clock::within(TIMEOUT, self.exchange(request, target)).await;
-        let mut response = response.ok_or_else(silence)??;
+        let mut response = self.send_and_wait(method, target, headers).await?;
         if response.status().is_success() {
             return Ok(response);
         }
@@ -141,34 +150,92 @@ impl Client {
             .unwrap_or_default();
         let error = Json::parse(&body).and_then(|json| json.get("errors").items().next());
         let stated = error.and_then(|error| error.get("message").string());
-        let header = response
-            .headers()
-            .get("x-error-message")
-            .and_then(|it| it.to_str().ok());
-        let message = header.or(stated.as_deref());
-        let message = message.map(|it| format!(": {}", it.escape_debug()));
-        Err(WarmError::Status(
-            response.status(),
-            message.unwrap_or_default(),
-        ))
+        let Refusal {
+            status, message, ..
+        } = Refusal::of(response.status(), response.headers());
+        Err(refused(status, message.or(stated)))
     }
 
-    /// Returns a document for [`parse`], and the path and query of its next page.
+    /// Returns the first response that is not about a rate limit.
+    async fn send_and_wait(
+        &self,
+        method: Method,
+        target: &str,
+        headers: &HeaderMap,
+    ) -> Result<Response<ByteStream>, WarmError> {
+        let mut waits = RateLimitWait::default();
+        loop {
+            let mut request = Request::new(());
+            *request.method_mut() = method.clone();
+            request.headers_mut().clone_from(headers);
+            let response = clock::within(TIMEOUT, self.exchange(request, target)).await;
+            let response = response.ok_or_else(silence)??;
+            let (Self::Remote(.., observer), status @ StatusCode::TOO_MANY_REQUESTS) =
+                (self, response.status())
+            else {
+                return Ok(response);
+            };
+            let stated = requested_wait(status, response.headers()).unwrap_or_default();
+            drop(response);
+            waits
+                .wait(stated, observer)
+                .await
+                .map_err(WarmError::RateLimit)?;
+        }
+    }
+
+    /// Returns a document for [`parse`].
     pub(super) async fn get_json(
         &self,
         target: &str,
         headers: &HeaderMap,
-    ) -> Result<(Vec<u8>, Option<String>), WarmError> {
-        let mut response = self.get(target, headers).await?;
-        let link = response
-            .headers()
-            .get(LINK)
-            .and_then(|it| next_link(it.to_str().ok()?));
-        // Behind an ingress, the link's path may or may not have the ingress's prefix.
-        let path = target.split_once('?').map_or(target, |it| it.0);
-        let next = link.and_then(|it| Some(format!("{path}?{}", it.split_once('?')?.1)));
-        Ok((read_body(&mut response, MAX_BODY_BYTES).await?, next))
+    ) -> Result<Vec<u8>, WarmError> {
+        read_body(&mut self.get(target, headers).await?, MAX_BODY_BYTES).await
     }
+}
+
+/// The hub's API at the mirror, for one login.
+pub(super) struct HubApi<'a> {
+    pub(super) client: &'a Client,
+    pub(super) headers: &'a HeaderMap,
+}
+
+impl Transport for HubApi<'_> {
+    type Error = WarmError;
+
+    async fn send(&self, method: Method, target: &str) -> Result<hub::Response, WarmError> {
+        let mut response = self
+            .client
+            .send_and_wait(method, target, self.headers)
+            .await?;
+        let body = read_body(&mut response, MAX_BODY_BYTES).await?.into();
+        let (
+            Parts {
+                status, headers, ..
+            },
+            _,
+        ) = response.into_parts();
+        Ok(hub::Response {
+            status,
+            headers,
+            body,
+        })
+    }
+
+    fn convert(&self, error: HubError) -> WarmError {
+        match error {
+            HubError::Refused(refusal) => refused(refusal.status, refusal.message),
+            HubError::Missing(_) => {
+                WarmError::Invalid("the answer is not that of a hub: is this a mirror port?")
+            }
+            HubError::TooLong => WarmError::Invalid("the repository has too many files"),
+        }
+    }
+}
+
+fn refused(status: StatusCode, message: Option<String>) -> WarmError {
+    let message = message.map(|it| format!(": {}", it.escape_debug()));
+    WarmError::Status(status, message.unwrap_or_default())
 }
 
 /// Returns the next bytes of a response, or `None` at its end.

@@ -55,7 +55,7 @@ pub(super) async fn list_blobs(client: &Client, name: &str, files: &[Item]) -> V
     for tag in ["latest"].into_iter().chain(tags) {
         let target = format!("{base}/manifests/{tag}");
         let _ = client.get_json(&target, &agent("llama-cpp")).await;
-        let Ok((manifest, _)) = client.get_json(&target, &agent("ollama")).await else {
+        let Ok(manifest) = client.get_json(&target, &agent("ollama")).await else {
             continue;
         };
         let manifest = parse(&manifest).unwrap_or_default();

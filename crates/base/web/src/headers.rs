@@ -1,5 +1,7 @@
 //! Parses headers that are lists with parameters, such as `Link`.
 
+use http::{HeaderMap, header::LINK};
+
 /// Splits `text` at each `separator` that is neither in quotes nor in angle brackets.
 pub fn split(text: &str, separator: char) -> impl Iterator<Item = &str> {
     let (mut closing, mut is_escaped) = (None, false);
@@ -38,6 +40,14 @@ pub fn parameter(text: &str) -> Option<(String, String)> {
 pub fn next_link(header: &str) -> Option<&str> {
     let is_next = |link: &Link<'_>| link.relations.split_whitespace().any(|it| it == "next");
     links(header).find(is_next).map(|it| it.target)
+}
+
+/// Returns the query of the page after a response, which is empty if its link has none. The rest of the link is of no
+/// use, because a server behind a proxy may not know its own address.
+pub fn next_query(headers: &HeaderMap) -> Option<&str> {
+    let mut values = headers.get_all(LINK).into_iter();
+    let link = values.find_map(|value| next_link(value.to_str().ok()?))?;
+    Some(link.split_once('?').map_or("", |(_, query)| query))
 }
 
 /// One item of a `Link` header.

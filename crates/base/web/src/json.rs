@@ -100,7 +100,7 @@ impl fmt::Display for Json<'_> {
 
 /// Panics unless `bytes` read the same in place as they do in a tree of values.
 #[cfg(any(test, fuzzing))]
-pub(crate) fn check_against_tree(bytes: &[u8]) {
+pub fn check_against_tree(bytes: &[u8]) {
     use serde_json::Value;
 
     fn compare(json: Json<'_>, tree: &Value) {

@@ -1,4 +1,4 @@
-//! Downloads the ranges of a file by one link, for origins and mirrors.
+//! Downloads the ranges of a file by one link, for origins, mirrors and the library.
 //!
 //! A server may sign its link for the `Range` that it was asked with, and limits requests for links
 //! more strictly than downloads. So a link is requested once, without a range, and is used for all
@@ -13,12 +13,12 @@ use std::{
 };
 
 use async_trait::async_trait;
-use hyper::StatusCode;
+use http::StatusCode;
 use infinicache_host::clock;
 use parking_lot::Mutex;
 use tokio::sync::MutexGuard;
 
-use crate::error::OriginError;
+use crate::rate_limit::is_temporary;
 
 /// How long a download waits for another one's request, which may have a lower
 /// priority or a dead connection.
@@ -33,11 +33,22 @@ pub enum Handling<R, L> {
     Links(L),
 }
 
+/// The failure of a request.
+pub trait RequestError: Send {
+    /// Returns whether the server is limiting requests.
+    fn is_throttled(&self) -> bool;
+
+    /// Returns whether the server is down or busy, so that the same request may succeed later.
+    fn is_transient(&self) -> bool;
+}
+
 /// The requests that can get one range of a file, with one set of credentials.
 #[async_trait]
 pub trait RangeRequests: Sync {
     /// A response with any status.
     type Response: Send;
+    /// The reason why there is no response.
+    type Error: RequestError;
     /// The target of a redirect.
     type Link: Clone + PartialEq + Send + Sync;
 
@@ -45,17 +56,17 @@ pub trait RangeRequests: Sync {
     async fn send_to_server(
         &self,
         with_range: bool,
-    ) -> Result<Handling<Self::Response, Self::Link>, OriginError>;
+    ) -> Result<Handling<Self::Response, Self::Link>, Self::Error>;
 
     /// Asks the file's own server for the range, and follows all redirects. Also returns the last.
-    async fn send_and_follow(&self) -> Result<(Self::Response, Option<Self::Link>), OriginError>;
+    async fn send_and_follow(&self) -> Result<(Self::Response, Option<Self::Link>), Self::Error>;
 
     /// Asks `link` for the range. Only a link that `is_new` is worth retries.
     async fn send_to_link(
         &self,
         link: &Self::Link,
         is_new: bool,
-    ) -> Result<Self::Response, OriginError>;
+    ) -> Result<Self::Response, Self::Error>;
 
     /// Returns whether the range is known to be the whole file.
     fn is_whole(&self) -> bool;
@@ -80,11 +91,12 @@ pub struct DownloadLink<L> {
 }
 
 impl<L: Clone + PartialEq> DownloadLink<L> {
-    /// Creates one that has no link yet. The files of a server share `expects_link`, which is true
-    /// if it last answered a request for a part of any file with a link.
-    pub fn new(expects_link: Arc<AtomicBool>) -> Self {
+    /// Creates one that starts with the link `known`, which must have been requested without a range.
+    /// The files of a server share `expects_link`, which is true if it last answered a request for a
+    /// part of any file with a link.
+    pub fn new(known: Option<L>, expects_link: Arc<AtomicBool>) -> Self {
         Self {
-            kept: Mutex::default(),
+            kept: Mutex::new(known),
             requesting: tokio::sync::Mutex::default(),
             expects_link,
             needs_link_per_range: AtomicBool::new(false),
@@ -99,7 +111,7 @@ impl<L: Clone + PartialEq> DownloadLink<L> {
     pub async fn open<R: RangeRequests<Link = L>>(
         &self,
         requests: &R,
-    ) -> Result<R::Response, OriginError> {
+    ) -> Result<R::Response, R::Error> {
         if let Some(link) = self.kept() {
             match self.follow(requests, &link, false).await {
                 Ok(response) if requests.has_range(&response) => return Ok(response),
@@ -145,7 +157,7 @@ impl<L: Clone + PartialEq> DownloadLink<L> {
     async fn request_link<R: RangeRequests<Link = L>>(
         &self,
         requests: &R,
-    ) -> Result<Handling<R::Response, L>, OriginError> {
+    ) -> Result<Handling<R::Response, L>, R::Error> {
         let _permit = lead_or_wait(&self.requesting).await;
         if let Some(link) = self.kept() {
             return Ok(Handling::Links(link));
@@ -166,7 +178,7 @@ impl<L: Clone + PartialEq> DownloadLink<L> {
         requests: &R,
         link: &L,
         is_new: bool,
-    ) -> Result<R::Response, OriginError> {
+    ) -> Result<R::Response, R::Error> {
         let mut attempt = Attempt {
             kept: &self.kept,
             link,
@@ -226,7 +238,7 @@ impl<L: PartialEq> Drop for Attempt<'_, L> {
 }
 
 /// Returns the lock of a request that concurrent downloads share, or waits for its holder to finish.
-pub(crate) async fn lead_or_wait(lock: &tokio::sync::Mutex<()>) -> Option<MutexGuard<'_, ()>> {
+pub async fn lead_or_wait(lock: &tokio::sync::Mutex<()>) -> Option<MutexGuard<'_, ()>> {
     let permit = lock.try_lock().ok();
     if permit.is_none() {
         // Without the lock, those who have waited for a failure do not fail one after another.
@@ -235,15 +247,13 @@ pub(crate) async fn lead_or_wait(lock: &tokio::sync::Mutex<()>) -> Option<MutexG
     permit
 }
 
-fn is_throttled<R: RangeRequests>(result: &Result<R::Response, OriginError>) -> bool {
+fn is_throttled<R: RangeRequests>(result: &Result<R::Response, R::Error>) -> bool {
     match result {
         Ok(response) => R::status(response) == StatusCode::TOO_MANY_REQUESTS,
-        Err(error) => matches!(error, OriginError::Throttled(_)),
+        Err(error) => error.is_throttled(),
     }
 }
 
 fn is_refusal(status: StatusCode) -> bool {
-    !status.is_success()
-        && status != StatusCode::TOO_MANY_REQUESTS
-        && !crate::client::is_temporary(status)
+    !status.is_success() && status != StatusCode::TOO_MANY_REQUESTS && !is_temporary(status)
 }

@@ -92,7 +92,11 @@ async fn assert_reused(archive: &Archive) {
         let volume = recorded.parse(&requests.pods);
         // The names of the files depend on the cache's recorded address, whose port may be taken
         // now. So this is `Preparer::prepare` with another client.
-        let cache = preparer.caches.permit(&volume).await.unwrap();
+        let cache = preparer
+            .caches
+            .permit(&volume, BucketOptions::default())
+            .await
+            .unwrap();
         let options = options_of(&volume, Arc::default());
         let fetcher = Fetcher {
             volume: &volume,

@@ -2,10 +2,8 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use hyper::{HeaderMap, StatusCode, header::DATE};
+use http::{HeaderMap, HeaderValue, StatusCode};
 use infinicache_host::clock;
-
-use crate::body::head;
 
 /// A reset above this many seconds is a Unix time, and one above `MIN_UNIX_MS` is in milliseconds.
 const MIN_UNIX_SECONDS: f64 = 1e9;
@@ -16,16 +14,40 @@ const MAX_WAIT: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// Returns the wait that a response asks for, which is zero for a 429 that states none. Returns
 /// `None` if the response is not about a limit.
-pub(crate) fn requested_wait(status: StatusCode, headers: &HeaderMap) -> Option<Duration> {
+pub fn requested_wait(status: StatusCode, headers: &HeaderMap) -> Option<Duration> {
     let wait = match status {
         StatusCode::TOO_MANY_REQUESTS => {
-            let stated = head::retry_after(headers).max(structured_reset(headers));
+            let stated = retry_after(headers).max(structured_reset(headers));
             stated.or_else(|| plain_reset(headers)).unwrap_or_default()
         }
-        StatusCode::SERVICE_UNAVAILABLE => head::retry_after(headers)?,
+        StatusCode::SERVICE_UNAVAILABLE => retry_after(headers)?,
         _ => return None,
     };
     Some(wait.min(MAX_WAIT))
+}
+
+/// Returns the pause that `Retry-After` asks for.
+pub fn retry_after(headers: &HeaderMap) -> Option<Duration> {
+    if let Ok(seconds) = text(headers, "retry-after")?.parse::<f64>() {
+        return Duration::try_from_secs_f64(seconds).ok();
+    }
+    let seconds = date(headers, "retry-after")?.saturating_sub(now(headers));
+    Some(Duration::from_secs(seconds))
+}
+
+fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    Some(headers.get(name)?.to_str().ok()?.trim())
+}
+
+/// Returns a date in Unix seconds.
+fn date(headers: &HeaderMap, name: &str) -> Option<u64> {
+    let time = httpdate::parse_http_date(text(headers, name)?).ok()?;
+    Some(time.duration_since(UNIX_EPOCH).ok()?.as_secs())
+}
+
+/// Returns the time on the server's own clock, which is the better reference if the two differ.
+fn now(headers: &HeaderMap) -> u64 {
+    date(headers, "date").unwrap_or_else(clock::unix_seconds)
 }
 
 /// Parses `RateLimit: "api";r=0;t=55`, and the earlier `RateLimit: remaining=0, reset=55`. Quotas
@@ -50,13 +72,9 @@ fn structured_reset(headers: &HeaderMap) -> Option<Duration> {
 
 /// Parses `RateLimit-Reset` or `X-RateLimit-Reset`, which hold seconds or a Unix time.
 fn plain_reset(headers: &HeaderMap) -> Option<Duration> {
-    let text = |name: &str| headers.get(name)?.to_str().ok();
-    let value = text("ratelimit-reset").or_else(|| text("x-ratelimit-reset"))?;
-    let value: f64 = value.trim().parse().ok()?;
-    // The server's own clock is the better reference, if the two differ.
-    let date = text(DATE.as_str()).and_then(|it| httpdate::parse_http_date(it).ok());
-    let date = date.and_then(|it| it.duration_since(UNIX_EPOCH).ok());
-    let now = date.map_or_else(clock::unix_seconds, |it| it.as_secs()) as f64;
+    let value = text(headers, "ratelimit-reset").or_else(|| text(headers, "x-ratelimit-reset"))?;
+    let value: f64 = value.parse().ok()?;
+    let now = now(headers) as f64;
     let seconds = match value {
         MIN_UNIX_MS.. => value / 1000.0 - now,
         MIN_UNIX_SECONDS.. => value - now,
@@ -65,9 +83,20 @@ fn plain_reset(headers: &HeaderMap) -> Option<Duration> {
     Duration::try_from_secs_f64(seconds).ok()
 }
 
+/// Returns the value of `RateLimit` which says that `quota`, a plain word, is used up for `seconds`.
+pub fn exhausted(quota: &'static str, seconds: u64) -> HeaderValue {
+    HeaderValue::try_from(format!("\"{quota}\";r=0;t={seconds}"))
+        .expect("a quota's name is a plain word")
+}
+
+/// Returns whether a request that has got `status` may succeed if it is repeated.
+pub fn is_temporary(status: StatusCode) -> bool {
+    matches!(status.as_u16(), 408 | 500 | 502..=504 | 506..=599)
+}
+
 #[cfg(test)]
 mod tests {
-    use hyper::header::HeaderName;
+    use http::header::{DATE, HeaderName, RETRY_AFTER};
     use proptest::{prelude::*, test_runner::RngSeed};
 
     use super::*;
@@ -103,6 +132,25 @@ mod tests {
         assert_eq!(wait(503, "retry-after: 7"), Some(7));
         assert_eq!(wait(503, "ratelimit: \"api\";r=0;t=5"), None);
         assert_eq!(wait(200, "retry-after: 7"), None);
+    }
+
+    #[test]
+    fn retry_after_is_seconds_or_a_date_on_the_origins_clock() {
+        for (value, seconds) in [
+            ("7", Some(7)),
+            ("Sun, 06 Nov 1994 08:49:40 GMT", Some(3)),
+            ("Sun, 06 Nov 1994 08:00:00 GMT", Some(0)),
+            ("-1", None),
+            ("NaN", None),
+            ("soon", None),
+        ] {
+            let headers = HeaderMap::from_iter([
+                (DATE, "Sun, 06 Nov 1994 08:49:37 GMT".parse().unwrap()),
+                (RETRY_AFTER, value.parse().unwrap()),
+            ]);
+            let expected = seconds.map(Duration::from_secs);
+            assert_eq!(retry_after(&headers), expected, "{value}");
+        }
     }
 
     proptest! {
