@@ -96,6 +96,11 @@ fn pins() {
 }
 
 #[test]
+fn pinned_outages() {
+    run("test_pinned_outages");
+}
+
+#[test]
 fn cached() {
     run("test_cached");
 }

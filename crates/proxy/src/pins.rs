@@ -14,7 +14,10 @@ mod preloads;
 mod throttling;
 mod unpinned;
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use anyhow::{Result, ensure};
 use futures_util::future::join3;
@@ -28,6 +31,7 @@ use infinicache_wire::{
     HiddenDatabase,
     pins::{Pin, PinDelay, PinState},
 };
+use parking_lot::Mutex;
 use tokio::time;
 use tracing::{debug, info, warn};
 
@@ -55,6 +59,8 @@ pub(crate) struct PinKeeper {
     pub(crate) sources: Sources,
     pub(crate) preloads: Preloads,
     pub(crate) interval: Duration,
+    /// The keys of the mirror's responses about each pin. In the list, they would leave room for a third as many files.
+    pub(crate) metadata: Mutex<BTreeMap<String, BTreeSet<String>>>,
 }
 
 impl PinKeeper {
@@ -140,7 +146,9 @@ impl PinKeeper {
             };
             // An outdated list must not replace a newer one.
             if self.cache.pins_version() == version {
-                self.cache.set_pinned(pinned(&pins));
+                let mut metadata = self.metadata.lock();
+                metadata.retain(|name, _| pins.iter().any(|pin| pin.name == *name));
+                self.cache.set_pinned(pinned(&pins, &metadata));
                 self.preloads.record_pins(&pins);
                 return Ok(pins);
             }
@@ -256,6 +264,10 @@ impl PinKeeper {
         }
         pin.cached_bytes = cached;
         pin.files = with_unchecked(content.files(), &pin.files, failures.names().len());
+        if let Some(warmer) = &content.warmer {
+            let mut metadata = self.metadata.lock();
+            metadata.insert(pin.name.clone(), warmer.metadata_keys());
+        }
         if pin.state.error().is_none() && pin.cached_bytes < bytes {
             pin.state = PinState::Fetching;
         }
@@ -356,16 +368,21 @@ fn with_unchecked(current: Vec<String>, previous: &[String], failed: usize) -> V
     current.into_iter().chain(unchecked).collect()
 }
 
-fn pinned(pins: &[Pin]) -> Pinned {
+fn pinned(pins: &[Pin], metadata: &BTreeMap<String, BTreeSet<String>>) -> Pinned {
     let mut pinned = Pinned::default();
     for pin in pins.iter().filter(|it| it.is_accepted) {
         if !is_mirrored(&pin.name) {
             pinned.add(Database::default(), pin.name.clone().into());
         }
-        for file in &pin.files {
+        for key in metadata
+            .get(&pin.name)
+            .into_iter()
+            .flatten()
+            .chain(&pin.files)
+        {
             pinned.add(
                 Database::hidden(HiddenDatabase::Mirrors),
-                file.clone().into(),
+                key.clone().into(),
             );
         }
     }

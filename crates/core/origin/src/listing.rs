@@ -17,7 +17,7 @@ pub struct ListQuery {
     pub delimiter: String,
     /// Only keys and common prefixes after this one in byte order are listed.
     pub after: Vec<u8>,
-    /// The maximum number of objects and common prefixes, up to 1000.
+    /// The maximum number of objects and common prefixes. An origin returns at most 1000.
     pub limit: usize,
 }
 

@@ -105,7 +105,9 @@ impl Metadata {
 
     /// Returns the expiry time that the policy gives a value of `key` stored now without a TTL.
     pub(crate) fn default_expiry(&self, key: ObjectKey<'_>) -> Option<u64> {
-        if key.role.is_internal() || key.role == Role::PinList {
+        // A mirror limits the age of its responses itself, and needs old ones while its upstream is down.
+        let is_of_mirror = Database::of(key.bytes) == Database::MIRRORS;
+        if key.role.is_internal() || key.role == Role::PinList || is_of_mirror {
             return None;
         }
         self.policies.default_expiry(key.bytes, || self.now_ms())

@@ -114,7 +114,7 @@ impl Fills {
                 stale.filter(|_| !token.revoked.is_cancelled())
             };
             let stale_if_error = miss.stale_if_error();
-            if !stale_if_error.is_zero()
+            if !miss.max_staleness().is_zero()
                 && source
                     .unless_late(stale_if_error, token.created, token.ended.cancelled())
                     .await
@@ -284,17 +284,25 @@ impl Miss<'_> {
         }
     }
 
+    /// Returns how long after its time to live the key is served while its origin is down.
+    fn max_staleness(self) -> Duration {
+        if self.cache.outlasts_outage(self.key) {
+            return Duration::MAX;
+        }
+        self.stale_if_error()
+    }
+
     /// Returns the result that the policy allows while the origin is unavailable, if it has one:
     /// the expired version, or a miss if the origin `has_failed` and a listing lacked the key.
     fn fall_back(self, has_failed: bool) -> Option<Option<ObjectRef>> {
-        let allowed = self.stale_if_error();
+        let allowed = self.max_staleness();
         if allowed.is_zero() {
             return None;
         }
         let Some(record) = self.cache.shared.records.current(self.key) else {
             // An origin that is only slow may have got the object since.
             let (source, name) = self.cache.shared.sources.of(self.key)?;
-            return (has_failed && source.was_absent(name)).then_some(None);
+            return (has_failed && source.was_absent(name, allowed)).then_some(None);
         };
         // The age first: a withdrawal resets it, and must then show in the flag.
         let is_allowed = record.expired_for(self.cache.objects.now_ms()) < allowed

@@ -207,8 +207,9 @@ pub(crate) fn retire_abandoned(cache: &ReadThrough) {
         };
         let expired_for = record.expired_for(cache.objects.now_ms());
         // Without a validator, the origin cannot confirm the pages.
-        let is_useless =
-            record.record.validator.is_none() && expired_for >= source.stale_if_error();
+        let is_useless = record.record.validator.is_none()
+            && expired_for >= source.stale_if_error()
+            && !cache.outlasts_outage(&record.key);
         // Nothing is left of an empty write once its head is evicted.
         let is_evicted = record.written.is_some() && record.record.size == 0;
         is_useless || is_evicted || !cache.objects.has_bytes(record)

@@ -10,13 +10,13 @@ use std::{
 
 use bytes::Bytes;
 use infinicache_host::{boxed, clock};
-use infinicache_objects::{Namespace, Objects, WritePath};
+use infinicache_objects::{Namespace, Objects, OriginRecord, WritePath};
 use infinicache_origin::{ListQuery, ListedObject};
 use infinicache_pages::PageError;
 use infinicache_wire::{
     Attributes, Version,
     attributes::ETAG,
-    listing::{ListEntry, ListPage, ListRequest},
+    listing::{ListEntry, ListPage, ListRequest, MAX_LIMIT},
 };
 
 use crate::{
@@ -62,21 +62,24 @@ impl Lister<'_> {
             return Ok(Some(ListPage::default()));
         };
         let began = clock::now();
-        let listed = source.list_page(&query).await?;
-        let (Listed::Current(found) | Listed::Stale(found)) = &listed;
         let key = |it: &str| Bytes::from([prefix, &it.as_bytes()[name.len()..]].concat());
+        let entry_of = |object: &ListedObject| ListEntry {
+            key: key(&object.key),
+            size: object.size,
+            version: Version::default(),
+            attributes: origin_attributes::of_listed(object).non_empty(),
+        };
+        let is_pinned = self.cache.outlasts_outage(&stored);
+        let is_cached = |object: &ListedObject| self.is_cached(entry_of(object));
+        let listed = source.list_page(&query, is_pinned, is_cached).await?;
+        let (Listed::Current(found) | Listed::Stale(found)) = &listed;
         let mut page = ListPage {
             entries: Vec::new(),
             prefixes: found.prefixes.iter().map(|it| key(it)).collect(),
             next: found.next.as_deref().map(key),
         };
         for object in &found.objects {
-            let mut entry = ListEntry {
-                key: key(&object.key),
-                size: object.size,
-                version: Version::default(),
-                attributes: origin_attributes::of_listed(object).non_empty(),
-            };
+            let mut entry = entry_of(object);
             if self.has_origin(&entry.key) {
                 match listed {
                     Listed::Current(_) => self.compare_record(&mut entry, object, began).await,
@@ -101,26 +104,29 @@ impl Lister<'_> {
             .is_some()
     }
 
+    /// Returns whether all of the listed version of `entry` can be read without its origin.
+    fn is_cached(&self, mut entry: ListEntry) -> bool {
+        let key = self.keys.encode_owned(&entry.key);
+        let Some(record) = self.cache.shared.records.current(&key) else {
+            return !self.has_origin(&entry.key);
+        };
+        record.is_confirmed()
+            && reconcile(&mut entry, &record)
+            && self.cache.objects.has_range(&record, &(0..entry.size))
+    }
+
     /// Gives `entry` the version of its cached record, or expires that if it differs.
     async fn compare_record(&self, entry: &mut ListEntry, object: &ListedObject, began: Instant) {
         let key = self.keys.encode_owned(&entry.key);
         self.cache.shared.fills.forget_miss(&key);
-        let etag = entry.attributes.as_ref().and_then(|it| it.get(ETAG));
         let Some(record) = self.cache.shared.records.current(&key) else {
             return;
         };
-        let attributes = record.attributes();
-        if let Some(written) = &record.written
-            && written.path != WritePath::Through
-            && etag.is_some_and(|etag| Some(etag.trim_matches('"')) == record.record.strong_etag())
-        {
-            entry.attributes = attributes.as_ref().and_then(Attributes::summary);
-        }
-        if agrees(entry, record.record.size, attributes.as_ref()) {
+        if reconcile(entry, &record) {
             entry.version = record.record.id;
             // Some stores list no ETags, although their objects have them.
             if object.etag.is_none() {
-                entry.attributes = attributes.as_ref().and_then(Attributes::summary);
+                entry.attributes = record.attributes().as_ref().and_then(Attributes::summary);
             }
             if let Some(listable) = Listable::new(&self.cache, &record) {
                 listable.compare(object, began);
@@ -200,8 +206,21 @@ fn query(request: &ListRequest, name: &[u8]) -> Option<ListQuery> {
         prefix: str::from_utf8(name).ok()?.to_owned(),
         delimiter: delimiter.unwrap_or_default().to_owned(),
         after,
-        limit: request.limit,
+        limit: request.limit.min(MAX_LIMIT),
     })
+}
+
+/// Gives the `entry` of a flushed object the attributes of its write. Returns whether it describes `record`.
+fn reconcile(entry: &mut ListEntry, record: &OriginRecord) -> bool {
+    let etag = entry.attributes.as_ref().and_then(|it| it.get(ETAG));
+    let attributes = record.attributes();
+    if let Some(written) = &record.written
+        && written.path != WritePath::Through
+        && etag.is_some_and(|etag| Some(etag.trim_matches('"')) == record.record.strong_etag())
+    {
+        entry.attributes = attributes.as_ref().and_then(Attributes::summary);
+    }
+    agrees(entry, record.record.size, attributes.as_ref())
 }
 
 /// Returns whether a cached version has the size and attributes that the origin lists.

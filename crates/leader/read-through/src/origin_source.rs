@@ -89,8 +89,8 @@ struct SourceState {
     id: u64,
     revalidate_after: Duration,
     stale_if_error: Duration,
-    /// How long a listing may be served while the origin is unavailable.
-    max_listing_age: Duration,
+    /// The time to live, after which a listing counts as stale.
+    ttl: Duration,
     pending: Arc<Semaphore>,
     /// The Unix time of the last logged failure, in seconds.
     warned: AtomicU64,
@@ -134,13 +134,12 @@ impl OriginSource {
         let config = origin.config();
         let url = infinicache_origin::redact_url(&config.template);
         let endpoint = config.settings.endpoint.as_deref().unwrap_or_default();
-        let stale_if_error = policy.stale_if_error.unwrap_or_default();
         Self(Arc::new(SourceState {
             id: XxHash3_64::oneshot(format!("{url} {endpoint}").as_bytes()),
             origin,
             revalidate_after,
-            stale_if_error,
-            max_listing_age: stale_if_error.saturating_add(policy.ttl.unwrap_or_default()),
+            stale_if_error: policy.stale_if_error.unwrap_or_default(),
+            ttl: policy.ttl.unwrap_or_default(),
             pending: Arc::new(Semaphore::new(MAX_PENDING)),
             warned: AtomicU64::new(0),
             probed_at: Mutex::default(),

@@ -126,6 +126,14 @@ impl ReadThrough {
         self.with(self.objects.lock(keys).await)
     }
 
+    /// Returns whether a pin keeps a stored key readable for as long as its origin is down. Unlike with
+    /// `stale-if-error`, which overrides this, a read waits for an origin that is only slow.
+    pub(crate) fn outlasts_outage(&self, key: &[u8]) -> bool {
+        let setting = self.shared.policies.of(key, |policy| policy.stale_if_error);
+        // Loaders check that the name of a directory is no object.
+        setting.is_none() && self.objects.is_pinned(&[key, b"/"].concat())
+    }
+
     /// Counts bytes that were received from the source of a stored key.
     pub(crate) fn count_fetched(&self, key: &[u8], bytes: u64) {
         if Database::of(key) != Database::MIRRORS {

@@ -35,6 +35,7 @@ pub struct Mirror {
     credentials: Vec<Arc<CredentialsFile>>,
     /// The value of `X-Forwarded-Prefix` for requests without that header.
     prefix: Option<HeaderValue>,
+    pub(crate) storage: Arc<Storage>,
 }
 
 impl Mirror {
@@ -76,6 +77,7 @@ impl Mirror {
             hub,
             registries,
             credentials,
+            storage,
             prefix: options
                 .mirror_path_prefix
                 .as_ref()

@@ -1,8 +1,9 @@
 //! The mirrors' access to the cache. A cache that fails is skipped until it responds again.
 
 use std::{
+    collections::BTreeSet,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
@@ -19,6 +20,7 @@ use infinicache_wire::{
     Attributes, HiddenDatabase,
     contents::{Contents, ContentsRequest, FileLabel, Scope},
 };
+use parking_lot::Mutex;
 use tokio::{sync::Semaphore, time};
 use tracing::{debug, info, warn};
 
@@ -47,6 +49,8 @@ pub(crate) struct Storage {
     store: Option<Store>,
     timeout: Duration,
     copies: ResponseMap<String>,
+    /// The keys of all responses that have been looked for, once a pin has asked to collect them.
+    pub(crate) used_keys: OnceLock<Mutex<BTreeSet<String>>>,
     writes: Arc<Semaphore>,
     /// Admits one request that makes the leader visit every object.
     surveys: Semaphore,
@@ -60,6 +64,7 @@ impl Storage {
             store: store.map(|it| it.with_leader(it.leader().hidden(HiddenDatabase::Mirrors))),
             timeout,
             copies: response_map(),
+            used_keys: OnceLock::new(),
             writes: Arc::new(Semaphore::new(MAX_WRITES)),
             surveys: Semaphore::new(1),
             is_failing: AtomicBool::new(false),
@@ -85,6 +90,10 @@ impl Storage {
 
     /// Returns this process's copy of a response.
     pub(crate) fn copy(&self, key: &str) -> Option<Arc<MetadataResponse>> {
+        // Every response is looked for here before it is read or stored.
+        if let Some(keys) = self.used_keys.get() {
+            keys.lock().insert(key.to_owned());
+        }
         self.copies.get(key)
     }
 

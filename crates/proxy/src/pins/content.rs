@@ -57,7 +57,7 @@ pub(super) struct Content<'a> {
     cache: &'a Cache,
     store: &'a Store,
     /// `None` for a prefix.
-    warmer: Option<Warmer>,
+    pub(super) warmer: Option<Warmer>,
     /// See [`Sources::id`].
     mirrors: Option<u64>,
     reads: Semaphore,

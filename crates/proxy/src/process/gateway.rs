@@ -128,6 +128,7 @@ impl<'a> ProxyGateway<'a> {
             },
             preloads,
             interval: config.tiers.pin_interval,
+            metadata: Default::default(),
         })
     }
 

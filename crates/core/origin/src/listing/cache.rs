@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::listing::{ListQuery, ListedObject, MAX_PAGE, ObjectPage, PageBuilder};
+use crate::listing::{ListQuery, ListedObject, ObjectPage, PageBuilder};
 
 /// The approximate memory for one origin's listings, in bytes.
 const MAX_BYTES: usize = 32 << 20;
@@ -171,11 +171,7 @@ impl ListingCache {
     /// Answers `query` from the pages that are at most `max_age` old, preferring the newest. The
     /// result ends early where they do. Returns `None` if they do not cover its start.
     pub fn page(&self, query: &ListQuery, max_age: Duration, now: Instant) -> Option<ObjectPage> {
-        let limit = query.limit.min(MAX_PAGE);
-        let mut wanted = PageBuilder::new(ListQuery {
-            limit,
-            ..query.clone()
-        });
+        let mut wanted = PageBuilder::new(query.clone());
         let mut position = &query.after[..];
         loop {
             let mut recent = self.pages.values().rev();
@@ -184,7 +180,7 @@ impl ListingCache {
                     && it.continues(&wanted, position)
             }) else {
                 wanted.truncate();
-                return (wanted.room() < limit).then(|| wanted.finish());
+                return (wanted.room() < query.limit).then(|| wanted.finish());
             };
             cached.add_to(&mut wanted);
             match &cached.page.next {

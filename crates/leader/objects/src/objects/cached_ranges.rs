@@ -10,8 +10,8 @@ impl Objects {
     pub fn has_bytes(&self, origin: &OriginRecord) -> bool {
         // From the end, because the first extents are evicted first.
         let mut slices = origin.slices_from(0).iter().rev();
-        // The head is all that there is to store of an empty write.
-        origin.written.is_some() && origin.record.size == 0
+        // The head is all that there is to store of an empty write, and an empty file belongs to its pinned model.
+        origin.record.size == 0 && (origin.written.is_some() || self.is_pinned(&origin.key))
             || slices.any(|slice| self.has_extent(slice))
             || origin.page_keys().any(|key| self.stored(&key).is_some())
     }

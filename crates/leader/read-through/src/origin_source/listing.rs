@@ -1,6 +1,6 @@
-//! Lists an origin, and falls back on earlier listings if its policy has `stale-if-error`.
+//! Lists an origin, and falls back on earlier listings if its policy has `stale-if-error` or they are pinned.
 
-use std::pin::pin;
+use std::{pin::pin, time::Duration};
 
 use infinicache_host::{clock, task};
 use infinicache_origin::{ListQuery, ListedObject, ObjectPage};
@@ -19,35 +19,43 @@ pub(crate) enum Listed {
 impl OriginSource {
     /// See [`infinicache_origin::Origin::list_objects`].
     pub async fn list(&self, prefix: &[u8]) -> Result<Option<Vec<ListedObject>>, PageError> {
+        // Always, because a new pin is listed before it takes effect.
         let remembered = str::from_utf8(prefix).ok();
-        let remembered = remembered.filter(|_| !self.0.stale_if_error.is_zero());
         let ticket = remembered.map(|it| self.0.listings.lock().begin(it));
         let objects = self.0.origin.list_objects(prefix).await;
         let objects = objects.map_err(|error| self.failed(error))?;
         if let (Some(prefix), Some(ticket), Some(objects)) = (remembered, ticket, &objects) {
-            let query = ListQuery {
-                prefix: prefix.to_owned(),
-                ..ListQuery::default()
-            };
             let mut page = ObjectPage {
                 objects: objects.clone(),
                 ..ObjectPage::default()
             };
             page.objects.sort_by(|a, b| a.key.cmp(&b.key));
-            (self.0.listings.lock()).insert(ticket, query, page, clock::now());
+            (self.0.listings.lock()).insert(ticket, everything(prefix), page, clock::now());
         }
         Ok(objects)
     }
 
     /// Returns one page of an origin that has a listing.
-    pub(crate) async fn list_page(&self, query: &ListQuery) -> Result<Listed, PageError> {
-        if self.0.stale_if_error.is_zero() {
-            return self.fetch_page(query).await.map(Listed::Current);
-        }
+    ///
+    /// If the prefix `is_pinned`, an outage gets the last listing that came in one piece, provided that each object
+    /// with the prefix `is_cached` as it was listed. Otherwise a reader would get parts of two versions of a model.
+    pub(crate) async fn list_page(
+        &self,
+        query: &ListQuery,
+        is_pinned: bool,
+        is_cached: impl Fn(&ListedObject) -> bool,
+    ) -> Result<Listed, PageError> {
+        let max_age = match self.0.stale_if_error {
+            _ if is_pinned => Duration::MAX,
+            Duration::ZERO => return self.fetch_page(query).await.map(Listed::Current),
+            allowed => allowed.saturating_add(self.0.ttl),
+        };
         let stale = || {
             let listings = self.0.listings.lock();
-            let page = listings.page(query, self.0.max_listing_age, clock::now());
-            page.map(Listed::Stale)
+            let page = |query| listings.page(query, max_age, clock::now());
+            let all = everything(&query.prefix);
+            let is_usable = !is_pinned || page(&all)?.objects.iter().all(&is_cached);
+            page(query).filter(|_| is_usable).map(Listed::Stale)
         };
         let Some(pending) = self.begin_lookup() else {
             return stale().ok_or_else(super::too_many_requests);
@@ -58,7 +66,14 @@ impl OriginSource {
             let _pending = pending;
             let ticket = source.0.listings.lock().begin(&owned.prefix);
             let page = source.fetch_page(&owned).await?;
-            (source.0.listings.lock()).insert(ticket, owned, page.clone(), clock::now());
+            let is_whole =
+                owned.after.is_empty() && page.prefixes.is_empty() && page.next.is_none();
+            let mut listings = source.0.listings.lock();
+            // Repetitions of its parts would displace the listing of the pin.
+            let is_new = || listings.page(&owned, max_age, clock::now()).as_ref() != Some(&page);
+            if !is_pinned || is_whole && is_new() {
+                listings.insert(ticket, owned, page.clone(), clock::now());
+            }
             Ok(page)
         }));
         let result = match self.unless_down(clock::now(), &mut listing).await {
@@ -79,15 +94,24 @@ impl OriginSource {
         Ok(page.map_err(|it| self.failed(it))?.unwrap_or_default())
     }
 
-    /// Returns whether earlier listings show that the origin has no object called `name`.
-    pub(crate) fn was_absent(&self, name: &[u8]) -> bool {
+    /// Returns whether listings that have been stale for at most `allowed` have no object called `name`.
+    pub(crate) fn was_absent(&self, name: &[u8], allowed: Duration) -> bool {
+        let max_age = allowed.saturating_add(self.0.ttl);
         let listings = self.0.listings.lock();
-        str::from_utf8(name)
-            .is_ok_and(|it| listings.lacks(it, self.0.max_listing_age, clock::now()))
+        str::from_utf8(name).is_ok_and(|name| listings.lacks(name, max_age, clock::now()))
     }
 
     /// Drops the earlier listings that a write or a delete of the object `name` makes wrong.
     pub(crate) fn invalidate_listings(&self, name: &[u8]) {
         self.0.listings.lock().invalidate(name);
+    }
+}
+
+/// Returns the query for all objects with `prefix`, in one page.
+fn everything(prefix: &str) -> ListQuery {
+    ListQuery {
+        prefix: prefix.to_owned(),
+        limit: usize::MAX,
+        ..ListQuery::default()
     }
 }

@@ -1,12 +1,14 @@
 //! Warms pinned content within the leader's process, with the mirrors' own credentials.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use http::Method;
 use infinicache_http::Store;
 use infinicache_origin::OriginOptions;
+use parking_lot::Mutex;
 
 use super::{
+    Warmer,
     client::{Client, WarmError},
     item::Item,
 };
@@ -28,7 +30,21 @@ pub(super) fn private_client(
     }
     let mirror = Mirror::new(&options, origins, Some(store), &MirrorMetrics::default());
     let invalid = |_| WarmError::Invalid("a mirror's credentials-file is missing or invalid");
-    Ok(Client::Local(mirror.map_err(invalid)?))
+    let mirror = mirror.map_err(invalid)?;
+    mirror.storage.used_keys.get_or_init(Mutex::default);
+    Ok(Client::Local(mirror))
+}
+
+impl Warmer {
+    /// Returns the hidden keys of the responses, refusals and seals that a [private](Self::private) client has needed.
+    /// The mirror needs them to serve the same requests while its upstream is down.
+    pub fn metadata_keys(&self) -> BTreeSet<String> {
+        let keys = match &self.client {
+            Client::Local(mirror) => mirror.storage.used_keys.get(),
+            Client::Remote(..) => None,
+        };
+        keys.map(|keys| keys.lock().clone()).unwrap_or_default()
+    }
 }
 
 /// Looks `item` up without downloading it.

@@ -42,7 +42,7 @@ pub struct Retention {
     pub(crate) pinned: Option<Pinned>,
 }
 
-/// The prefixes of the keys whose pages are pinned.
+/// The prefixes of the keys whose pages are pinned. In the database of the mirrors, their values are pinned too.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pinned(BTreeMap<Database, BTreeSet<Bytes>>);
 
@@ -86,16 +86,14 @@ impl Retention {
     /// Returns the worth of an object with `key` that has bytes of its own.
     pub(crate) fn worth_of_key(&self, key: ObjectKey<'_>) -> Worth {
         let has_prefix = |prefix: &Prefix| prefix.strip(Database::key(key.bytes)).is_some();
+        let is_of_mirror = Database::of(key.bytes) == Database::MIRRORS;
         match key.role {
             Role::Journal(_) if !fail_point("journal_is_kept") => Worth::Kept,
             Role::PinList => Worth::Kept,
             Role::Page => Worth::of_copy(self.is_pinned(key.bytes)),
             Role::Staged => Worth::Refetchable,
-            _ if Database::of(key.bytes) != Database::MIRRORS
-                && self.never.iter().any(has_prefix) =>
-            {
-                Worth::Kept
-            }
+            _ if is_of_mirror && self.is_pinned(key.bytes) => Worth::Kept,
+            _ if !is_of_mirror && self.never.iter().any(has_prefix) => Worth::Kept,
             _ => Worth::Value,
         }
     }
