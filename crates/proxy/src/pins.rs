@@ -5,6 +5,8 @@
 //! are lost or a write leaves them out, and after `--pin-interval`. Without pins it sends no request, so
 //! the cache stays idle.
 //!
+//! It has no user's token. Of a model that needs one, it only keeps the files that a client names and fetches.
+//!
 //! It also adds the sources of `--preload-pinned` to the list, and loads those of `--preload`.
 
 mod content;
@@ -25,12 +27,9 @@ use infinicache_cache::{Cache, Database, Pinned};
 use infinicache_daemon::units::format_size;
 use infinicache_host::{backoff::Backoff, clock};
 use infinicache_http::Store;
-use infinicache_origin::redact_url;
+use infinicache_origin::{KeyOrigins, redact_url};
 use infinicache_tiers::kept::capacity_advice;
-use infinicache_wire::{
-    HiddenDatabase,
-    pins::{Pin, PinDelay, PinState},
-};
+use infinicache_wire::pins::{Pin, PinDelay, PinState};
 use parking_lot::Mutex;
 use tokio::time;
 use tracing::{debug, info, warn};
@@ -40,6 +39,7 @@ use self::{
     content::{Content, NoRoom, is_mirrored},
     failures::delay_of,
     preloads::Progress,
+    throttling::Throttling,
 };
 pub use self::{preload_file::check_preload_file, preloads::is_declared_pin};
 
@@ -48,6 +48,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The backoff after rounds that have left a pin incomplete.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
+
+/// How often a listing checks whether it has to report a rate limit.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long content waits for nodes to start.
 const NODE_START_TIMEOUT: Duration = Duration::from_mins(2);
@@ -215,6 +218,7 @@ impl PinKeeper {
             let error = Box::pin(self.refresh(&mut pin, &progress)).await.err();
             pin.state = error.as_ref().map_or(PinState::Cached, content::classify);
             pin.delay = error.as_ref().and_then(delay_of);
+            pin.is_denied = error.as_ref().is_some_and(content::is_denied);
             match pin.state.error() {
                 _ if pin.state == before => {}
                 Some(reason) => {
@@ -234,16 +238,21 @@ impl PinKeeper {
     }
 
     async fn refresh(&self, pin: &mut Pin, progress: &Progress<'_>) -> Result<()> {
-        let was_throttled = pin.delay == Some(PinDelay::Throttled);
-        let (content, mut failures) = Content::list(
-            &self.sources,
-            &self.cache,
-            &self.store,
-            &pin.name,
-            &pin.platform,
-            was_throttled,
-        )
-        .await?;
+        let request = pin.clone();
+        let throttling = Throttling::default();
+        let (sources, cache, store) = (&self.sources, &self.cache, &self.store);
+        let listing = Content::list(sources, cache, store, &request, &throttling);
+        let reporting = async {
+            loop {
+                time::sleep(REPORT_INTERVAL).await;
+                self.report(pin, &throttling).await;
+            }
+        };
+        let (content, mut failures) = tokio::select! {
+            biased;
+            listed = listing => listed?,
+            never = reporting => never,
+        };
         let bytes = content.bytes();
         let cached = content.cached_bytes();
         progress.update(cached, bytes);
@@ -265,8 +274,8 @@ impl PinKeeper {
         pin.cached_bytes = cached;
         pin.files = with_unchecked(content.files(), &pin.files, failures.names().len());
         if let Some(warmer) = &content.warmer {
-            let mut metadata = self.metadata.lock();
-            metadata.insert(pin.name.clone(), warmer.metadata_keys());
+            let keys = warmer.metadata_keys();
+            self.metadata.lock().insert(pin.name.clone(), keys);
         }
         if pin.state.error().is_none() && pin.cached_bytes < bytes {
             pin.state = PinState::Fetching;
@@ -278,8 +287,7 @@ impl PinKeeper {
             loop {
                 pin.cached_bytes = content.next_progress().await;
                 progress.update(pin.cached_bytes, bytes);
-                // The result is saved in any case.
-                let _ = self.save(pin).await;
+                self.report(pin, &throttling).await;
             }
         };
         let fetched = tokio::select! {
@@ -295,6 +303,17 @@ impl PinKeeper {
         };
         progress.update(pin.cached_bytes, bytes);
         result
+    }
+
+    /// Saves the progress of an attempt, and whether it has met a rate limit.
+    async fn report(&self, pin: &mut Pin, throttling: &Throttling) {
+        // An origin's client waits out short limits itself.
+        let origin = self.cache.policies().origin_of(pin.name.as_bytes());
+        if throttling.is_stalled() || origin.is_some_and(|(origin, _)| origin.is_throttling()) {
+            pin.delay = Some(PinDelay::Throttled);
+        }
+        // The result is saved in any case.
+        let _ = self.save(pin).await;
     }
 
     /// Fails with [`NoRoom`] if the `content` of `pin` does not fit beside the other pins.
@@ -374,16 +393,9 @@ fn pinned(pins: &[Pin], metadata: &BTreeMap<String, BTreeSet<String>>) -> Pinned
         if !is_mirrored(&pin.name) {
             pinned.add(Database::default(), pin.name.clone().into());
         }
-        for key in metadata
-            .get(&pin.name)
-            .into_iter()
-            .flatten()
-            .chain(&pin.files)
-        {
-            pinned.add(
-                Database::hidden(HiddenDatabase::Mirrors),
-                key.clone().into(),
-            );
+        let responses = metadata.get(&pin.name).into_iter().flatten();
+        for key in responses.chain(&pin.files) {
+            pinned.add(Database::MIRRORS, key.clone().into());
         }
     }
     pinned

@@ -8,7 +8,8 @@ from .clients import bearer, fetch
 from .hub import MIB, Hub, random_model
 from .images import Image
 from .registry import Registry
-from .system import LOCAL, until
+from .server import json_reply
+from .system import LOCAL, ROOT, until
 from .test_own_credentials import OwnCredentials
 
 
@@ -50,6 +51,87 @@ class Pins(OwnCredentials):
         newer = random_model("newer", 3 * MIB)
         repository.commit(newer)
         until(lambda: self.pinned() == sum(map(len, newer.values())), "the pin to follow its branch")
+
+    def test_the_users_token_fetches_what_the_mirror_may_not(self):
+        hub, files = Hub(self.sandbox), random_model("gated", MIB)
+        # The gated model's card is public, and so is read from the pages of this one.
+        hub.add("acme/public", {"README.md": files["README.md"]})
+        repository = hub.add("acme/gated", files, access="gated", readers=["alice"])
+        hub.add("acme/private", files, access="private", readers=["alice"])
+        hub.add("acme/large", random_model("large", 13 * MIB), access="private", readers=["alice"])
+        alice, bob = hub.token("alice"), hub.token("bob")
+        cache = self.start(*mirror_of("huggingface", hub, "quota=12MiB"), "--pin-interval=1s").wake()
+        cache.warm("hf://acme/public")
+        self.assertIn("your own token", cache.warm("--pin", "hf://acme/private", check=False).stdout)
+        self.assertEqual(cache.warm("--pin", "hf://acme/private", check=False, HF_TOKEN=bob).returncode, 3)
+        refused = cache.warm("--pin", "hf://acme/large", check=False, HF_TOKEN=alice)
+        self.assertEqual((refused.returncode, "quota" in refused.stdout), (5, True), refused.stdout)
+        self.assertNotIn("hf://", self.command("pin", "ls").stdout)
+
+        result = cache.warm("--pin", "hf://acme/gated", "hf://acme/private", HF_TOKEN=alice)
+        self.assertIn("pinned 6 objects", result.stdout)
+        self.assertRegex(self.command("pin", "ls").stdout, r"hf://acme/gated +3 .* cached \(not updated\)")
+        self.assertEqual(self.pinned(), 2 * sum(map(len, files.values())))
+        self.assertNotIn(alice, cache.logged())
+        target = "/acme/gated/resolve/main/model.safetensors"
+        self.assertEqual([fetch(cache.url, target, headers=it).status for it in ({}, bearer(bob))], [401, 403])
+        self.assertEqual(fetch(cache.url, target, headers=bearer(alice)).headers["x-cache"], "HIT")
+
+        newer = random_model("newer", 2 * MIB)
+        repository.commit(newer)
+        self.command("pin", "rm", "hf://acme/private")
+
+        def is_updated():
+            cache.warm("--pin", "hf://acme/gated", HF_TOKEN=alice)
+            return self.pinned() == sum(map(len, newer.values()))
+
+        until(is_updated, "the pin has the new commit")
+
+    def test_a_pin_of_the_users_token_says_when_it_needs_that_again(self):
+        hub, files = Hub(self.sandbox), random_model("gated", MIB)
+        hub.add("acme/gated", files, access="gated", readers=["alice"])
+        alice = hub.token("alice")
+        # A restart keeps the list of pins, and loses the files.
+        (self.sandbox.root / "policies").write_text("mirror/* backup-after=never\n")
+        flags = [*mirror_of("huggingface", hub), "--policy-file=policies", "--store", self.sandbox.directory()]
+        self.start(*flags).wake().warm("--pin", "hf://acme/gated", HF_TOKEN=alice)
+        self.cache.process.terminate()
+        self.cache.process.wait(60)
+        cache = self.start(*flags)
+        until(lambda: "needs credentials" in self.command("pin", "ls").stdout, "the loss is reported")
+        self.assertIn("your own token", cache.warm("--pin", "hf://acme/gated", check=False).stdout)
+        cache.warm("--pin", "hf://acme/gated", HF_TOKEN=alice)
+        self.assertEqual(self.pinned(), sum(map(len, files.values())))
+
+    def test_the_example_starts_vllm_for_a_gated_model(self):
+        hub, programs = Hub(self.sandbox), self.sandbox.directory()
+        hub.add("acme/gated", random_model("gated", 1000), access="gated", readers=["alice"])
+        cache = self.start(*mirror_of("huggingface", hub)).wake()
+        (programs / "infinicache").symlink_to(cache.binary)
+        (programs / "vllm").symlink_to("/bin/echo")
+        variables = {
+            "PATH": f"{programs}:/usr/bin:/bin",
+            "INFINICACHE_SERVERS": f"{LOCAL}:{cache.port}",
+            "HF_TOKEN": hub.token("alice"),
+        }
+        result = self.sandbox.run([ROOT / "examples/serve_vllm.sh", "acme/gated"], **variables)
+        self.assertIn("serve acme/gated", result.stdout)
+        self.assertEqual(self.pinned(), 1000)
+
+    def test_a_rate_limit_is_announced_and_waited_out(self):
+        hub = Hub(self.sandbox)
+        for name in ("listing", "files", "bucket"):
+            hub.add(f"acme/{name}", random_model(name, 1000))
+        cache = self.start(*mirror_of("huggingface", hub), hub.bucket("model", "acme/bucket")).wake()
+        limited = json_reply({"error": "Too Many Requests"}, 429, {"Retry-After": 1, "RateLimit": '"api";r=0;t=1'})
+        for name, route in [("hf://acme/listing", "/api/"), ("hf://acme/files", "/resolve/"), ("model/", "/")]:
+            log = self.sandbox.directory() / "log"
+            hub.intercept = lambda request, route=route: limited if route in request.path else None
+            words = [cache.binary, "warm", "--pin", name, "--server", f"{LOCAL}:{cache.port}"]
+            command = self.sandbox.start(words, log)
+            until(lambda log=log: "rate limit" in log.read_text(), f"the pin of {name} says that it waits")
+            hub.intercept = lambda _: None
+            self.assertEqual(command.wait(90), 0, log.read_text())
 
     def test_small_files_are_refused_with_the_capacity_that_holds_them(self):
         directory = self.sandbox.directory()

@@ -359,6 +359,9 @@ pub struct Declared {
     /// The highest version of a page, if all pages are stored. It identifies their bytes, because a
     /// page that is fetched again gets a higher one.
     pub newest: Option<Version>,
+    /// True if its pages are pinned. Earlier releases do not say.
+    #[serde(default)]
+    pub is_pinned: bool,
 }
 
 /// The argument of `IC.READ`.

@@ -11,6 +11,9 @@ pub const MAX_PINS: usize = 256;
 /// The maximum size of the list in bytes.
 pub const MAX_LIST_BYTES: u64 = 8 << 20;
 
+/// The header with which a `HEAD` of a mirrored file asks for its [`FilePages`], and in which it gets them as JSON.
+pub const PAGES_HEADER: &str = "x-infinicache-pages";
+
 /// Content that stays cached.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -35,10 +38,28 @@ pub struct Pin {
     pub cached_bytes: u64,
     /// The keys of the mirrored files.
     pub files: Vec<String>,
-    /// `Some` if the last attempt has failed for a reason that may pass. The leader then tries again, even
-    /// if the pin has not been accepted.
+    /// `Some` if the last attempt has failed for a reason that may pass, or this one has met a rate limit. The
+    /// leader then tries again, even if the pin has not been accepted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub delay: Option<PinDelay>,
+    /// True if the last attempt has failed for want of credentials.
+    pub is_denied: bool,
+    /// The files of a model that a client fetches with its own token. If there are any, the leader only keeps them.
+    ///
+    /// Earlier releases drop this when they write the list. The pin then still keeps its `files`, and fails as one
+    /// whose credentials are refused.
+    pub retained: Vec<FilePages>,
+}
+
+/// Where the cache keeps a mirrored file. The keys are hashes in a hidden database, and give no access.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FilePages {
+    /// The file's size in bytes.
+    pub size: u64,
+    /// The key of its repository's own pages. If all of it is read from those of another, their key follows.
+    pub keys: Vec<String>,
+    /// True if the pages that are read were pinned at the time of the request.
+    pub is_pinned: bool,
 }
 
 /// The reason why a pin has to wait for its origin.

@@ -1,6 +1,9 @@
 //! `infinicache pin`: lists and removes pins. Also adds them, for `infinicache warm --pin`.
 
-use std::time::{Duration, Instant};
+use std::{
+    mem,
+    time::{Duration, Instant},
+};
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, Subcommand};
@@ -9,7 +12,7 @@ use infinicache_engine::Error;
 use infinicache_host::{clock, random};
 use infinicache_proxy::is_declared_pin;
 use infinicache_remote::{LeaderClient, ProxySet};
-use infinicache_wire::pins::{Pin, PinDelay, PinState};
+use infinicache_wire::pins::{FilePages, Pin, PinDelay, PinState};
 use tokio::time;
 
 use crate::{
@@ -35,8 +38,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long the leader may take to notice a request.
 const ACKNOWLEDGE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long `warm --pin` waits without progress once the leader has reported throttling.
-const THROTTLED_TIMEOUT: Duration = Duration::from_mins(1);
+/// How long `warm --pin` waits without progress once the leader has reported throttling. The public hub's
+/// limits last for 5 minutes.
+const THROTTLED_TIMEOUT: Duration = Duration::from_mins(15);
 
 #[derive(Args)]
 #[command(after_help = exit::help(EXAMPLES))]
@@ -112,10 +116,14 @@ fn is_named(pin: &Pin, text: &str) -> bool {
 
 fn row(pin: &Pin) -> [String; 5] {
     let mut state = match (&pin.state, pin.state.error()) {
+        (_, Some(reason)) if pin.is_denied => {
+            format!("needs credentials: {}", reason.escape_debug())
+        }
         (_, Some(reason)) if pin.is_retried() || is_declared_pin(pin) => {
             format!("retrying: {}", reason.escape_debug())
         }
         (_, Some(reason)) => format!("refused: {}", reason.escape_debug()),
+        (PinState::Cached, _) if !pin.retained.is_empty() => "cached (not updated)".into(),
         (PinState::Cached, _) => "cached".into(),
         (PinState::Requested, _) => "requested".into(),
         (PinState::Listing, _) => "listing".into(),
@@ -143,13 +151,15 @@ pub(super) fn leader<'a>(servers: &Servers, proxies: &'a ProxySet) -> Result<&'a
     Ok(&proxies.all()[0])
 }
 
-/// Pins `name`, and waits until it is cached. Returns the number of its objects.
-pub(super) async fn add(
+/// Asks for the pin `name`, and returns it once it is cached or has failed. `retained` replaces the files that the
+/// leader only keeps.
+pub(super) async fn request(
     leader: &LeaderClient,
     name: &str,
     platform: &str,
+    retained: Option<&[FilePages]>,
     is_quiet: bool,
-) -> Result<usize> {
+) -> Result<Pin> {
     let request = random::u64().context("cannot get a random number")?;
     let ask = |pins: &mut Vec<Pin>| {
         let known = pins.iter().position(|it| it.name == name);
@@ -162,18 +172,25 @@ pub(super) async fn add(
             platform: platform.into(),
             request,
             state: PinState::Requested,
+            delay: None,
+            retained: retained.unwrap_or(&pins[at].retained).to_vec(),
             ..pins[at].clone()
         };
     };
     with_retries(async || Ok(leader.change_pins(ask).await?)).await?;
-    let pin = wait(leader, name, is_quiet).await?;
+    wait(leader, name, is_quiet).await
+}
+
+/// Returns the number of objects of a cached `pin`, or else its error. Removes it unless the leader retries it.
+pub(super) async fn finish(leader: &LeaderClient, pin: &Pin) -> Result<usize> {
     let Some(reason) = pin.state.error() else {
         return Ok(pin.objects as usize);
     };
     if pin.is_retried() {
+        ensure!(pin.retained.is_empty(), "{reason}; the pin stays");
         bail!("{reason}; the pin stays, and the cache keeps trying");
     }
-    let remove = |pins: &mut Vec<Pin>| pins.retain(|it| *it != pin);
+    let remove = |pins: &mut Vec<Pin>| pins.retain(|it| it != pin);
     leader.change_pins(remove).await?;
     Err(match &pin.state {
         PinState::NoRoom(_) => Error::OutOfMemory(reason.into()).into(),
@@ -187,11 +204,19 @@ async fn wait(leader: &LeaderClient, name: &str, is_quiet: bool) -> Result<Pin> 
     let (began, mut progress, mut shown) = (clock::now(), None, 0);
     // The cached bytes with which the pin was first seen to be throttled, and when.
     let mut stalled: Option<(u64, Instant)> = None;
+    let mut has_announced = false;
     loop {
         let pins = with_retries(async || Ok(leader.pins().await?)).await?;
         let pin = pins.into_iter().find(|it| it.name == name);
         let pin = pin.context("the pin was removed or lost")?;
-        let is_delayed = pin.delay == Some(PinDelay::Throttled) && pin.state.error().is_some() && {
+        let is_throttled = pin.delay == Some(PinDelay::Throttled);
+        if is_throttled && !mem::replace(&mut has_announced, true) {
+            let limit = human::time(THROTTLED_TIMEOUT);
+            exit::notice(format_args!(
+                "{name:?}: waiting for a rate limit to end, for up to {limit} without progress"
+            ));
+        }
+        let is_delayed = is_throttled && pin.state.error().is_some() && {
             stalled.take_if(|(bytes, _)| *bytes != pin.cached_bytes);
             let (_, since) = stalled.get_or_insert((pin.cached_bytes, clock::now()));
             clock::now() - *since < THROTTLED_TIMEOUT

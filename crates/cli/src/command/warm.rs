@@ -7,21 +7,24 @@ use std::{collections::BTreeMap, future::ready, mem, time::Duration};
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use clap::Args;
-use futures_util::{StreamExt, stream};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use infinicache_client::{Bucket, BucketClient, Client, ListOptions, Name, ObjectInfo};
 use infinicache_engine::Error;
 use infinicache_mirror::warm::Artifact;
 use infinicache_remote::{LeaderClient, ProxySet};
-use infinicache_wire::pages::PAGE_BYTES;
+use infinicache_wire::{
+    pages::PAGE_BYTES,
+    pins::{Pin, PinState},
+};
 use tokio::time;
 
-use self::mirrored::Mirrored;
+use self::mirrored::{Mirrored, with_status};
 use super::pin;
 use crate::{
     connect::{self, Servers},
     directory::batch::{Batch, Concurrency, with_retries},
     exit::{self, ExitReason},
-    human,
+    human, inventory,
     key::Key,
     name,
     origins::Origins,
@@ -55,7 +58,7 @@ pub struct Warm {
     #[command(flatten)]
     concurrency: Concurrency,
 
-    /// Keep the content cached and up to date until `infinicache pin rm`. The leader fetches it, with the mirrors' own credentials
+    /// Keep the content cached and up to date until `infinicache pin rm`. A model that only your own token can read is kept, but not updated
     #[arg(long)]
     pin: bool,
 
@@ -103,13 +106,10 @@ impl Warm {
         }
         let mut count = 0;
         self.servers.inspect(async |proxies| {
-            let (leader, platform) = (
-                pin::leader(&self.servers, proxies)?,
-                &self.mirrored.platform,
-            );
+            let leader = pin::leader(&self.servers, proxies)?;
             let mut result = Ok(());
             for name in names {
-                let added = pin::add(leader, name, platform, self.quiet).await;
+                let added = self.add_pin(leader, name).await;
                 match added.with_context(|| format!("cannot cache {}", name.escape_debug())) {
                     Ok(objects) => count += objects,
                     // The last error is reported by the caller.
@@ -123,6 +123,47 @@ impl Warm {
             result
         })?;
         Ok(count)
+    }
+
+    /// Pins `name`, and waits until it is cached. Returns the number of its objects.
+    async fn add_pin(&self, leader: &LeaderClient, name: &str) -> Result<usize> {
+        let first = pin::request(leader, name, &self.mirrored.platform, None, self.quiet).await?;
+        // To a stranger's token, a hub says that a private model does not exist.
+        let is_refused = first.is_denied || matches!(first.state, PinState::NotFound(_));
+        let needs_token = is_refused || !first.retained.is_empty();
+        let is_model = matches!(Name::parse(name), Ok(Name::Repository(_)));
+        if !needs_token || !is_model || connect::hub_token().is_none() {
+            return pin::finish(leader, &first).await;
+        }
+        let second = self.retain(leader, name).await;
+        let finished = pin::finish(leader, second.as_ref().unwrap_or(&first)).await;
+        second.and(finished)
+    }
+
+    /// Has the leader keep the current files of the model `name`, and fetches them with the user's token, which goes
+    /// only to the mirror.
+    async fn retain(&self, leader: &LeaderClient, name: &str) -> Result<Pin> {
+        let (servers, platform) = (&self.servers, &self.mirrored.platform);
+        let artifact = name.parse()?;
+        let mirror = inventory::mirror(servers).await?;
+        let listed = mirror.list(&artifact, platform).await;
+        let lookups = stream::iter(listed.map_err(with_status)?).map(async |item| {
+            with_retries(async || mirror.pages_of(&item).await.map_err(with_status)).await
+        });
+        let lookups = lookups.buffered(self.concurrency.jobs);
+        let files: Vec<_> = lookups.try_collect().await?;
+        let request = || pin::request(leader, name, platform, Some(&files), self.quiet);
+        // First, so that the leader checks that they fit, and evicts none while the others arrive.
+        let pin = request().await?;
+        if !pin.is_denied {
+            return Ok(pin);
+        }
+        let url = servers.mirror_url().await?;
+        let (room, models) = (Room::default(), [artifact]);
+        self.mirrored
+            .warm(servers, &url, &room, &models, self.concurrency, self.quiet)
+            .await?;
+        request().await
     }
 
     /// Returns the number of objects.

@@ -13,8 +13,10 @@ use infinicache_http::{
 };
 use infinicache_wire::{
     control::StoredExtent,
+    pins::{FilePages, PAGES_HEADER},
     s3_direct::{MAX_LOCATED_BYTES, PARAMETER},
 };
+use serde_json::json;
 
 use crate::{
     content::Content,
@@ -79,8 +81,9 @@ pub(crate) async fn of_file(
     headers.insert(ACCEPT_RANGES, HeaderValue::from_static("bytes"));
     if request.method == Method::HEAD {
         headers.insert(CONTENT_LENGTH, size.into());
-        // For a caller within this process.
-        response.extensions_mut().insert(file);
+        if request.headers.contains_key(PAGES_HEADER) {
+            return Ok(Box::pin(with_pages(response, &file)).await);
+        }
         return Ok(response);
     }
     let header = request.headers.get(RANGE);
@@ -136,6 +139,23 @@ pub(crate) async fn of_file(
     let headers = response.headers_mut();
     headers.insert(CONTENT_LENGTH, content.length().into());
     Ok(response.map(|_| content.into_body()))
+}
+
+/// Adds the [`FilePages`] of `file` to `response`. Returns a 503 instead if the cache fails.
+async fn with_pages(mut response: Response, file: &File) -> Response {
+    let Ok(cached) = file.find(Need::Required).await else {
+        let mut failure = empty(StatusCode::SERVICE_UNAVAILABLE);
+        set(&mut failure, "x-error-message", "the cache is failing");
+        return failure;
+    };
+    let mut pages = FilePages {
+        size: file.size,
+        keys: vec![file.key.clone(), cached.key],
+        is_pinned: cached.object.state().is_pinned,
+    };
+    pages.keys.dedup();
+    set(&mut response, PAGES_HEADER, &json!(pages).to_string());
+    response
 }
 
 /// Returns the extents from the start of `range`, if the client asks for them. Only sealed pages qualify, because

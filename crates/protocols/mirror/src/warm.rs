@@ -21,6 +21,7 @@ use infinicache_hub::{self as hub, Entry, Repository, WaitObserver, file_target}
 use infinicache_origin::OriginOptions;
 use infinicache_web::json::Json;
 use infinicache_wire::contents::{Contents, MIRROR_PATH, selects_file};
+use infinicache_wire::pins::FilePages;
 use tokio::time;
 
 use self::{
@@ -111,14 +112,20 @@ impl Warmer {
         })
     }
 
-    /// Returns the hidden keys whose pages may have `item`. Only a [private](Self::private) client can.
+    /// Returns the hidden keys of the responses, refusals and seals that a [private](Self::private) client has needed.
+    /// The mirror needs them to serve the same requests while its upstream is down.
+    pub fn metadata_keys(&self) -> BTreeSet<String> {
+        pinned::metadata_keys(&self.client)
+    }
+
+    /// Asks the mirror where the cache keeps `item`, without downloading it.
     ///
     /// # Errors
     ///
-    /// Fails if the mirror or the cache does.
+    /// Fails if the mirror or the cache does, or if the mirror is of an older release.
     #[boxed]
-    pub async fn keys_of(&self, item: &Item) -> Result<Vec<String>, WarmError> {
-        pinned::keys_of(&self.client, item).await
+    pub async fn pages_of(&self, item: &Item) -> Result<FilePages, WarmError> {
+        pinned::pages_of(&self.client, item).await
     }
 
     /// Caches the metadata of `artifact`, and returns its files. Of an image for several platforms,

@@ -15,7 +15,11 @@ use infinicache_mirror::{
     warm::{Artifact, Item, WarmError, Warmer},
 };
 use infinicache_origin::KeyOrigins;
-use infinicache_wire::{HiddenDatabase, pins::PinState, write_back::UNFLUSHED};
+use infinicache_wire::{
+    HiddenDatabase,
+    pins::{Pin, PinDelay, PinState},
+    write_back::UNFLUSHED,
+};
 use tokio::{sync::Semaphore, time};
 use twox_hash::XxHash3_64;
 
@@ -56,13 +60,15 @@ impl Sources {
 pub(super) struct Content<'a> {
     cache: &'a Cache,
     store: &'a Store,
-    /// `None` for a prefix.
+    /// `None` for a prefix, and for retained files.
     pub(super) warmer: Option<Warmer>,
     /// See [`Sources::id`].
     mirrors: Option<u64>,
     reads: Semaphore,
     lookups: Semaphore,
-    throttling: Throttling,
+    throttling: &'a Throttling,
+    /// True if a client fetches the files, with its own token.
+    is_retained: bool,
     pub(super) objects: Vec<PinnedObject>,
     /// False if the origin has given no listing, so that only unflushed objects are known.
     pub(super) is_listed: bool,
@@ -86,6 +92,11 @@ enum Name {
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(super) struct NoRoom(pub(super) String);
+
+/// The error of retained files that are not all cached.
+#[derive(Debug, thiserror::Error)]
+#[error("a part is missing: run `infinicache warm --pin` again with your own token")]
+struct NeedsToken;
 
 impl Name {
     fn text(&self) -> Cow<'_, str> {
@@ -127,6 +138,14 @@ fn is_unflushed(object: &Object) -> bool {
     attributes.is_some_and(|attributes| attributes.get(UNFLUSHED).is_some())
 }
 
+/// Returns whether other credentials may overcome `error`.
+pub(super) fn is_denied(error: &anyhow::Error) -> bool {
+    match error.downcast_ref() {
+        Some(WarmError::Status(status, _)) => matches!(status.as_u16(), 401 | 403),
+        _ => error.is::<NeedsToken>(),
+    }
+}
+
 /// Returns the state of a pin whose listing or fetch has failed.
 pub(super) fn classify(error: &anyhow::Error) -> PinState {
     let is_missing = match error.downcast_ref() {
@@ -134,17 +153,13 @@ pub(super) fn classify(error: &anyhow::Error) -> PinState {
         Some(WarmError::NoMatch(_)) => true,
         _ => error.is::<NoObject>(),
     };
-    let is_denied = match error.downcast_ref() {
-        Some(WarmError::Status(status, _)) => matches!(status.as_u16(), 401 | 403),
-        _ => false,
-    };
     if is_missing {
         PinState::NotFound(format!("{error:#}"))
     } else if error.is::<NoRoom>() {
         PinState::NoRoom(error.to_string())
-    } else if is_denied {
+    } else if is_denied(error) && !error.is::<NeedsToken>() {
         PinState::Failed(format!(
-            "{error:#}; pins do not use your own token: give the --mirror a credentials-file that has access"
+            "{error:#}; give the --mirror a credentials-file that has access, or pin a model with your own token in HF_TOKEN"
         ))
     } else {
         PinState::Failed(format!("{error:#}"))
@@ -154,16 +169,17 @@ pub(super) fn classify(error: &anyhow::Error) -> PinState {
 impl<'a> Content<'a> {
     /// Returns the objects that can be read, and the others. Fails unless there is one of the former.
     ///
-    /// After an attempt that `was_throttled`, it takes the sizes from the listing. Looking up the same objects
+    /// After an attempt that was throttled, it takes the sizes from the listing. Looking up the same objects
     /// again could use up the origin's quota each time.
     pub(super) async fn list(
         sources: &Sources,
         cache: &'a Cache,
         store: &'a Store,
-        name: &str,
-        platform: &str,
-        was_throttled: bool,
+        pin: &Pin,
+        throttling: &'a Throttling,
     ) -> Result<(Self, Failures)> {
+        let Pin { name, platform, .. } = pin;
+        let was_throttled = pin.delay == Some(PinDelay::Throttled);
         let mut failures = Failures::default();
         let mut content = Self {
             cache,
@@ -172,12 +188,20 @@ impl<'a> Content<'a> {
             mirrors: sources.id(),
             reads: Semaphore::new(READS),
             lookups: Semaphore::new(LOOKUPS),
-            throttling: Throttling::default(),
+            throttling,
+            is_retained: !pin.retained.is_empty(),
             objects: Vec::new(),
             is_listed: true,
         };
         let mut names = Vec::new();
-        if is_mirrored(name) {
+        if content.is_retained {
+            let objects = pin.retained.iter().map(|file| PinnedObject {
+                size: file.size,
+                name: Name::File(Item::at(String::new()).into(), file.keys.clone()),
+                is_unflushed: false,
+            });
+            content.objects.extend(objects);
+        } else if is_mirrored(name) {
             ensure!(sources.mirrors.is_enabled(), "the proxies have no --mirror");
             content.warmer = Some(Warmer::private(&sources.mirrors, &sources.origins, store)?);
             let artifact: Artifact = name.parse()?;
@@ -393,7 +417,7 @@ impl<'a> Content<'a> {
                     name: Name::Key(key.clone()),
                 }),
                 Name::File(item, _) => {
-                    let keys = self.warmer().keys_of(item).await?;
+                    let keys = self.warmer().pages_of(item).await?.keys;
                     Some(PinnedObject {
                         size: item.size,
                         is_unflushed: false,

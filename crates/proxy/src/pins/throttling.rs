@@ -55,6 +55,11 @@ impl Throttling {
         }
     }
 
+    /// Returns whether the last request was refused.
+    pub(super) fn is_stalled(&self) -> bool {
+        self.0.lock().is_some()
+    }
+
     /// Records that the origin has let a request through.
     pub(super) fn record_progress(&self) {
         *self.0.lock() = None;

@@ -8,12 +8,15 @@ use infinicache_daemon::units::format_size;
 use infinicache_host::clock;
 use infinicache_origin::redact_url;
 use infinicache_tiers::kept::capacity_advice;
+use infinicache_wire::pins::{Pin, PinDelay};
 use tokio::{sync::Semaphore, time};
 use tracing::{info, warn};
 
 use super::{
-    NODE_START_TIMEOUT, POLL_INTERVAL, PinKeeper, RETRY, content::Content, preloads::Progress,
-    throttling::Throttled,
+    NODE_START_TIMEOUT, POLL_INTERVAL, PinKeeper, RETRY,
+    content::Content,
+    preloads::Progress,
+    throttling::{Throttled, Throttling},
 };
 
 /// The number of sources that are loaded concurrently.
@@ -99,16 +102,16 @@ impl PinKeeper {
         remaining: &mut Option<BTreeSet<String>>,
         was_throttled: bool,
     ) -> Result<()> {
-        let platform = &self.preloads.platform;
-        let (content, mut failures) = Content::list(
-            &self.sources,
-            &self.cache,
-            &self.store,
-            name,
-            platform,
-            was_throttled,
-        )
-        .await?;
+        let source = Pin {
+            name: name.into(),
+            platform: self.preloads.platform.clone(),
+            delay: was_throttled.then_some(PinDelay::Throttled),
+            ..Pin::default()
+        };
+        let throttling = Throttling::default();
+        let (sources, cache, store) = (&self.sources, &self.cache, &self.store);
+        let listing = Content::list(sources, cache, store, &source, &throttling);
+        let (content, mut failures) = listing.await?;
         let bytes = content.bytes();
         progress.update(content.cached_bytes(), bytes);
         content.check_quota()?;

@@ -128,7 +128,7 @@ impl<'a> ProxyGateway<'a> {
             },
             preloads,
             interval: config.tiers.pin_interval,
-            metadata: Default::default(),
+            metadata: parking_lot::Mutex::default(),
         })
     }
 

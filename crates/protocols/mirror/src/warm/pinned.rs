@@ -1,20 +1,18 @@
 //! Warms pinned content within the leader's process, with the mirrors' own credentials.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::collections::BTreeSet;
 
-use http::Method;
+use http::{HeaderMap, Method};
 use infinicache_http::Store;
 use infinicache_origin::OriginOptions;
+use infinicache_wire::pins::{FilePages, PAGES_HEADER};
 use parking_lot::Mutex;
 
 use super::{
-    Warmer,
     client::{Client, WarmError},
     item::Item,
 };
-use crate::{
-    file::File, metrics::MirrorMetrics, mirror::Mirror, options::MirrorOptions, storage::Need,
-};
+use crate::{metrics::MirrorMetrics, mirror::Mirror, options::MirrorOptions};
 
 /// Returns a client of mirrors that nobody else can reach, and that use their own credentials for
 /// every repository. Clients still need the upstream's permission to read what they have cached.
@@ -35,29 +33,23 @@ pub(super) fn private_client(
     Ok(Client::Local(mirror))
 }
 
-impl Warmer {
-    /// Returns the hidden keys of the responses, refusals and seals that a [private](Self::private) client has needed.
-    /// The mirror needs them to serve the same requests while its upstream is down.
-    pub fn metadata_keys(&self) -> BTreeSet<String> {
-        let keys = match &self.client {
-            Client::Local(mirror) => mirror.storage.used_keys.get(),
-            Client::Remote(..) => None,
-        };
-        keys.map(|keys| keys.lock().clone()).unwrap_or_default()
+/// Returns the keys that the mirrors of a private `client` have looked for.
+pub(super) fn metadata_keys(client: &Client) -> BTreeSet<String> {
+    match client {
+        Client::Local(mirror) if let Some(keys) = mirror.storage.used_keys.get() => {
+            keys.lock().clone()
+        }
+        _ => BTreeSet::new(),
     }
 }
 
 /// Looks `item` up without downloading it.
-pub(super) async fn keys_of(client: &Client, item: &Item) -> Result<Vec<String>, WarmError> {
-    let mut response = client
-        .send(Method::HEAD, &item.target, &item.headers)
-        .await?;
-    let Some(file) = response.extensions_mut().remove::<Arc<File>>() else {
-        return Err(WarmError::Invalid("the mirror does not cache this file"));
-    };
-    let cached = file.find(Need::Required).await;
-    let cached = cached.map_err(|it| WarmError::Connection(it.into()))?;
-    let mut keys = vec![file.key.clone(), cached.key];
-    keys.dedup();
-    Ok(keys)
+pub(super) async fn pages_of(client: &Client, item: &Item) -> Result<FilePages, WarmError> {
+    let mut headers = HeaderMap::clone(&item.headers);
+    headers.insert(PAGES_HEADER, 1.into());
+    let response = client.send(Method::HEAD, &item.target, &headers).await?;
+    let json = response.headers().get(PAGES_HEADER);
+    let pages = json.and_then(|json| serde_json::from_slice(json.as_bytes()).ok());
+    let reason = "the mirror does not cache this file, or is an older release";
+    pages.ok_or(WarmError::Invalid(reason))
 }

@@ -9,7 +9,7 @@ use futures_util::{
 };
 use infinicache_cache::{Database, RoomCost};
 
-use super::{Content, Name, PinnedObject};
+use super::{Content, Name, NeedsToken, PinnedObject};
 use crate::pins::failures::{Failures, NoObject};
 
 /// The number of objects whose transfers run or wait. With one page each, they still keep S3 busy.
@@ -24,6 +24,15 @@ impl Content<'_> {
         cost: &RoomCost<'_>,
         failures: &mut Failures,
     ) -> Result<()> {
+        // Parked pages count, or a load that takes longer than `--park-after` would never end.
+        let is_present = |object: &PinnedObject| {
+            let (database, keys) = object.name.keys();
+            object.size == 0 || keys.iter().any(|it| self.cache.has_all_pages(database, it))
+        };
+        if self.is_retained {
+            ensure!(self.objects.iter().all(is_present), NeedsToken);
+            return Ok(());
+        }
         let mut wanted = Vec::from_iter(&self.objects);
         wanted.retain(|object| {
             !object.is_unflushed && only.is_none_or(|names| names.contains(&*object.name.text()))
@@ -58,11 +67,6 @@ impl Content<'_> {
             }
         }
         wanted.retain(|object| !failures.names().contains(&*object.name.text()));
-        // Parked pages count, or a load that takes longer than `--park-after` would never end.
-        let is_present = |object: &PinnedObject| {
-            let (database, keys) = object.name.keys();
-            object.size == 0 || keys.iter().any(|it| self.cache.has_all_pages(database, it))
-        };
         if !wanted.into_iter().all(is_present) {
             failures.check()?;
             bail!("a part of it was evicted or lost while the rest was fetched");
