@@ -85,6 +85,28 @@ class Cached(Case):
         self.assertEqual(self.entries("hf://"), {})
         self.assert_same(self.snapshot("acme/tiny"), files)
 
+    def test_files_count_for_each_model_that_reads_them(self):
+        hub, base = Hub(self.sandbox), random_model("base", MIB)
+        base |= {f"shard-{number}.bin": b"%d" % number for number in range(20)}
+        tuned = base | {"config.json": b"{}"}
+        hub.add("acme/base", base)
+        hub.add("team/tuned", tuned)
+        hub.add("team/gated", base, access="gated", readers=["alice"])
+        cache = self.start(*mirror_of("huggingface", hub)).wake()
+        cache.warm("hf://acme/base")
+        shared = size(tuned) - 2
+        until(lambda: self.json("stat hf://team/tuned")["cached_bytes"] == shared, "the base model's files count")
+        cache.warm("--pin", "hf://team/tuned")
+        self.assert_has(self.json("stat hf://team/tuned"), cached_bytes=size(tuned), pinned_bytes=size(tuned))
+        # Of a gated model, only the card is shared.
+        gated = self.json("stat hf://team/gated", HF_TOKEN=hub.token("alice"))
+        self.assert_has(gated, cached_bytes=len(base["README.md"]))
+
+        hub.add("acme/renamed", base)
+        hub.renamed["acme/base"] = "acme/renamed"
+        self.assert_has(self.json("stat hf://acme/renamed"), health="cached", pinned_bytes=shared)
+        self.assertIn("under that name", self.command("evict hf://acme/renamed"))
+
     def test_private_content_is_named_only_to_those_whom_its_upstream_allows(self):
         hub, registry = Hub(self.sandbox), Registry(self.sandbox)
         for access in ("gated", "private", "public"):

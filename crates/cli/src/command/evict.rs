@@ -89,9 +89,13 @@ pub(super) fn run(servers: &Servers, names: &[Key], is_quiet: bool) -> Result<()
     })
 }
 
-/// Returns the advice for a `name` that is that of a cached model without its scheme.
+/// Returns the advice for a `name` that is that of a cached model without its scheme, or whose files may have another name.
 async fn model_hint(port: &Port, name: &Key) -> Option<String> {
-    let model = as_model(&Name::parse(name).ok()?)?;
+    let name = Name::parse(name).ok()?;
+    if matches!(name, Name::Repository(_)) {
+        return Some(" under that name; a shared file has the name that fetched it first".into());
+    }
+    let model = as_model(&name)?;
     let inventory = port.cached(model.as_bytes()).await.ok()?;
     (inventory.total.objects > 0).then(|| format!("; for the model, write {model}"))
 }

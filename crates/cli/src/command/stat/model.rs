@@ -1,12 +1,12 @@
 //! Compares a model's files at the hub with those that are cached.
 
-use std::collections::BTreeMap;
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use anyhow::{Context, Result, ensure};
 use hyper::StatusCode;
 use infinicache_client::{Name, Repository, inventory::Inventory};
 use infinicache_engine::Error;
-use infinicache_mirror::warm::{Artifact, Item, WarmError};
+use infinicache_mirror::warm::{Artifact, Item, WarmError, Warmer};
 use infinicache_wire::contents::{Contents, Entry, Usage};
 
 use super::summary::{Kind, Summary};
@@ -18,11 +18,15 @@ use crate::{
     key::Key,
 };
 
+/// The number of files that are looked for in vain in other repositories. Each costs a request to the hub.
+const MAX_MISSES: usize = 8;
+
 pub(super) async fn describe(servers: &Servers, repository: &Repository) -> Result<Summary> {
     let url = repository.to_string();
     let artifact: Artifact = url.parse()?;
     let mirror = inventory::mirror(servers).await?;
-    let files = mirror.files(&artifact).await.map_err(with_status)?;
+    let mut files = mirror.files(&artifact).await.map_err(with_status)?;
+    files.sort_by_key(|file| Reverse(file.size));
     let model = format!("hf://{}", repository.full_name());
     let contents = match mirror.cached(&model, "").await {
         // An older mirror passes the request on to its hub.
@@ -39,7 +43,7 @@ pub(super) async fn describe(servers: &Servers, repository: &Repository) -> Resu
     };
     let mut summary = Summary::new(&Key::from_bytes(url), Kind::Model, true);
     let contents = Contents {
-        unlisted: usage_of(&model, &files, &contents),
+        unlisted: usage_of(&mirror, &model, &files, &contents).await,
         ..Contents::default()
     };
     summary.usage = Inventory::from_wire(vec![contents]).total;
@@ -48,7 +52,9 @@ pub(super) async fn describe(servers: &Servers, repository: &Repository) -> Resu
 
 /// Returns what `contents` has of `files`. They are matched by digest, because the cache may also have the
 /// files of other revisions, and stores equal files once.
-fn usage_of(model: &str, files: &[Item], contents: &Contents) -> Usage {
+///
+/// Of the other files, `mirror` says which it reads from another repository or a former name.
+async fn usage_of(mirror: &Warmer, model: &str, files: &[Item], contents: &Contents) -> Usage {
     let path_of = |entry: &Entry| entry.name.get(model.len() + 1..).map(str::to_owned);
     let by_digest = contents.entries.iter().filter_map(|entry| {
         Some((
@@ -58,15 +64,28 @@ fn usage_of(model: &str, files: &[Item], contents: &Contents) -> Usage {
     });
     let by_digest = BTreeMap::from_iter(by_digest);
     let mut sum = Usage::default();
+    let mut misses = 0;
     for file in files {
         let cached = file
             .digest
             .as_ref()
             .and_then(|digest| by_digest.get(digest));
-        sum += cached
-            .or_else(|| by_digest.get(&file.name))
-            .copied()
-            .unwrap_or_default();
+        let cached = cached.or_else(|| by_digest.get(&file.name));
+        let mut usage = cached.copied().unwrap_or_default();
+        if usage.cached_bytes < file.size && misses < MAX_MISSES {
+            match mirror.pages_of(file).await {
+                Ok(pages) if pages.keys.len() > 1 => {
+                    usage.cached_bytes = file.size;
+                    usage.pinned_bytes = if pages.is_pinned { file.size } else { 0 };
+                }
+                // While the hub is down, each further request would only wait.
+                Err(WarmError::Status(status, _)) if status.is_server_error() => {
+                    misses = MAX_MISSES;
+                }
+                _ => misses += 1,
+            }
+        }
+        sum += usage;
     }
     // The reply names only some thousand files.
     if contents.unlisted.objects > 0 {
