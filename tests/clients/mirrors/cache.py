@@ -4,15 +4,18 @@ import json
 import os
 import re
 import socket
+import subprocess
 from pathlib import Path
 
-from .clients import fetch
+from .clients import HUB_SETTINGS, fetch
 from .system import LOCAL, MIB, ROOT, WAIT_TIMEOUT, kill, until
 
 BINARY = Path(os.environ.get("INFINICACHE_TEST_BINARY", ROOT / "target/release/infinicache")).resolve()
 SMALL_POOL = "--nodes 6 --data 4 --parity 2 --memory 64MiB"
 # The flags for tests in which the mirror must give up on the cache as soon as it does by default.
 IMPATIENT = ("--mirror-cache-timeout", "4s")
+# The settings of a mirror that repeats no request during a test, however slow the machine is.
+NO_RECHECKS = "revalidate-after=never,ttl=1h,auth-ttl=1h"
 
 
 def mirror_of(kind, upstream, settings=""):
@@ -90,6 +93,26 @@ class Cache:
         assert len(victims) == 2, nodes
         for pid in [*victims, proxy["pid"]]:
             kill(pid)
+
+    def client_variables(self):
+        """Returns the variables that lead the command here, and also the `hf` that it runs to renew a token."""
+        addresses = {"INFINICACHE_SERVERS": f"{LOCAL}:{self.port}", "INFINICACHE_MIRROR_URL": self.url}
+        return {**addresses, **HUB_SETTINGS, "HF_ENDPOINT": self.url, "AWS_EC2_METADATA_DISABLED": "true"}
+
+    def command(self, *arguments, check=True, timeout=2 * WAIT_TIMEOUT, **environment):
+        """Runs the command as a client. Its result has `stdout` and `stderr` apart."""
+        result = subprocess.run(
+            [self.binary, *arguments],
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            errors="replace",
+            timeout=timeout,
+            cwd=self.sandbox.root,
+            env=self.sandbox.environment(**self.client_variables() | environment),
+        )
+        assert not (check and result.returncode), f"{arguments} failed:\n{result.stderr[-4000:]}"
+        return result
 
     def warm(self, *arguments, check=True, **environment):
         words = [self.binary, "warm", "--server", f"{LOCAL}:{self.port}", "--mirror-url", self.url, *arguments]

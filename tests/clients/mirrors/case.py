@@ -63,6 +63,12 @@ class Case(unittest.TestCase):
         yield
         until(lambda: self.cache.logged().count(event) > before, "the mirror has logged a mismatch")
 
+    def get_directory(self, name, *flags, **environment):
+        """Returns the files that `infinicache get` puts in a new directory."""
+        directory = self.sandbox.directory() / "copy"
+        self.cache.command("get", name, directory, *flags, **environment)
+        return {path: content for path, content in take_files(directory).items() if not path.startswith(".infinicache")}
+
     def snapshot(self, name, **options):
         """Returns the files that `snapshot_download` gets from the mirror."""
         options = {"endpoint": self.cache.url, "cache_dir": self.sandbox.directory(), **options}

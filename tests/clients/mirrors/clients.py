@@ -70,7 +70,7 @@ def hf_download(sandbox, endpoint, *arguments, **environment):
 def hf_login(sandbox, endpoint):
     """Runs `hf auth login`, which someone must approve at the hub. Returns the new HF_HOME that has the token."""
     home = sandbox.directory()
-    sandbox.run(["hf", "auth", "login"], **HUB_SETTINGS, HF_ENDPOINT=endpoint, HF_HOME=str(home))
+    sandbox.run([TOOLS / "venv/bin/hf", "auth", "login"], **HUB_SETTINGS, HF_ENDPOINT=endpoint, HF_HOME=str(home))
     return home
 
 

@@ -9,6 +9,7 @@
 `test_hub_rules` shows that each rule refuses, and that `hf` passes all of them.
 """
 
+import collections
 import dataclasses
 import functools
 import hashlib
@@ -154,15 +155,16 @@ class RateLimits:
             self.seconds = seconds
             self.anonymous_quotas = ANONYMOUS_QUOTAS | quotas
             self.user_quotas = USER_QUOTAS | quotas
-            self.windows, self.exhaustions = {}, {}
+            self.windows, self.exhaustions = {}, collections.defaultdict(list)
 
-    def exhaust(self, bucket, seconds, after=0):
+    def exhaust(self, bucket, seconds, after=0, user=None):
         """Serves `after` more requests of a bucket. The next client finds its quota used up, with `seconds` to wait.
 
         That happens if other programs share its address or account. Unlike a small quota, it also stops a slow client.
+        With `user`, only that user's requests count. A further call takes effect once this wait has ended.
         """
         with self.lock:
-            self.exhaustions[bucket] = seconds, iter(range(after))
+            self.exhaustions[bucket, user].append((seconds, iter(range(after))))
 
     def admit(self, request, user):
         """Counts a request. Returns whether it may be served, and the headers for its response."""
@@ -171,14 +173,15 @@ class RateLimits:
         with self.lock:
             now = time.monotonic()
             quota = (self.user_quotas if user else self.anonymous_quotas)[bucket]
-            if bucket in self.exhaustions:
-                seconds, served = self.exhaustions[bucket]
-                if next(served, None) is None:
-                    self.windows[key] = Window(now + seconds, 0)
-                    del self.exhaustions[bucket]
             if key not in self.windows or self.windows[key].ends_at <= now:
                 self.windows[key] = Window(now + self.seconds, quota)
             window = self.windows[key]
+            planned = self.exhaustions[bucket, user] or self.exhaustions[bucket, None]
+            if planned and window.remaining > 0:
+                seconds, served = planned[0]
+                if next(served, None) is None:
+                    window = self.windows[key] = Window(now + seconds, 0)
+                    del planned[0]
             is_admitted = window.remaining > 0
             if is_admitted:
                 window.remaining -= 1
@@ -248,8 +251,8 @@ def token_of(request):
 
 
 class Hub(Upstream):
-    def __init__(self, sandbox):
-        super().__init__(sandbox, self.answer_within_limits)
+    def __init__(self, sandbox, certificate=None):
+        super().__init__(sandbox, self.answer_within_limits, certificate)
         # Stands for Xet's servers, which no client of a mirror may reach.
         self.xet = Server(sandbox, self.network, lambda _: Reply(403))
         self.servers.append(self.xet)
@@ -293,6 +296,28 @@ class Hub(Upstream):
     def counted(self, bucket):
         """Returns the requests that have counted against a rate limit, with those that it refused."""
         return [request for request in self.main.requests if bucket_of(request) == bucket]
+
+    def requests_by_file(self, name):
+        """Returns how many resolver requests each file of a repository has cost."""
+        paths = [request.path for request in self.counted("resolvers")]
+        routes = [RESOLVED.fullmatch(path) or RESOLVE.fullmatch(path) for path in paths]
+        return collections.Counter(unquote(route["path"]) for route in routes if route and route["name"] == name)
+
+    def assert_few_requests(self, name, has_token, is_listed=True):
+        """Asserts that each file of a repository has cost only the resolver requests that a mirror needs for it.
+
+        Those are a HEAD, an anonymous one that tells whether a token's file is public, and the GET of a small file.
+        If no listing has told the size of a small file, each HEAD must follow its redirect too.
+        """
+        counts = self.requests_by_file(name)
+        for_large = 2 if has_token else 1
+        for_small = 1 + (for_large if is_listed else 2 * for_large)
+        excess = [path for path, count in counts.items() if count > (for_large if path.endswith(LARGE) else for_small)]
+        assert counts and not excess, f"too many requests for {excess}: {dict(counts)}"
+
+    def refusals_of(self, user):
+        """Returns how many requests of a user, or without one for None, a rate limit has refused."""
+        return sum(it.status == 429 and self.users.get(token_of(it)) == user for it in self.main.requests)
 
     def answer_within_limits(self, request):
         is_admitted, headers = self.limits.admit(request, self.user_of(token_of(request)))

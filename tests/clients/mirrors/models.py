@@ -9,6 +9,7 @@ import struct
 from .hub import Hub, error
 from .images import DOCKER, descriptor, digest, document
 from .server import Reply, json_reply
+from .system import MIB
 
 WORDS = ["<unk>", "the", "mirror", "serves", "models"]
 
@@ -23,6 +24,32 @@ def safetensors(shapes):
     text = json.dumps(header).encode()
     text += b" " * (-len(text) % 8)
     return struct.pack(f"<Q{len(text)}s{len(values)}f", len(text), text, *values), sum(values)
+
+
+def sharded_model(seed, shards, shard_bytes):
+    """Returns the files of a model with an index. Its tensors are random bytes, at most 4 MiB each."""
+    files, weight_map = {"config.json": document(seed=seed)}, {}
+    for shard in range(shards):
+        path, header = f"model-{shard:05}.safetensors", {}
+        for start in range(0, shard_bytes, 4 * MIB):
+            end, name = min(shard_bytes, start + 4 * MIB), f"{shard}.{start}"
+            header[name] = {"dtype": "U8", "shape": [end - start], "data_offsets": [start, end]}
+            weight_map[name] = path
+        text = json.dumps(header).encode()
+        text += b" " * (-len(text) % 8)
+        files[path] = struct.pack("<Q", len(text)) + text + random.Random(f"{seed} {shard}").randbytes(shard_bytes)
+    return files | {"model.safetensors.index.json": document(weight_map=weight_map)}
+
+
+def digest_of_tensors(files):
+    """Returns the digest of each tensor in the files of a model, by its name."""
+    digests = {}
+    for content in [content for path, content in files.items() if path.endswith(".safetensors")]:
+        (length,) = struct.unpack_from("<Q", content)
+        data = memoryview(content)[8 + length :]
+        for name, entry in json.loads(content[8 : 8 + length]).items():
+            digests[name] = digest(data[slice(*entry["data_offsets"])])
+    return digests
 
 
 def tiny_llama():

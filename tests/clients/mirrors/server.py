@@ -7,6 +7,7 @@ import json
 import re
 import secrets
 import socket
+import ssl
 import threading
 import time
 import urllib.parse
@@ -143,14 +144,32 @@ class Listener(http.server.ThreadingHTTPServer):
             raise
 
 
-class Server:
-    """An HTTP server on the loopback interface. `answer` maps a Request to a Reply."""
+class Certificate:
+    """A self-signed certificate for the loopback address."""
 
-    def __init__(self, sandbox, network, answer):
-        self.network, self.answer = network, answer
+    def __init__(self, sandbox):
+        directory = sandbox.directory()
+        self.file, self.key = directory / "certificate.pem", directory / "key.pem"
+        request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN=tests"
+        request += f" -addext subjectAltName=IP:{LOCAL} -addext basicConstraints=CA:FALSE"
+        sandbox.run([*request.split(), "-keyout", self.key, "-out", self.file])
+        self.cache_flags = [f"--tls-port={sandbox.port()}", f"--tls-cert-file={self.file}", f"--tls-key-file={self.key}"]
+
+    def wrap(self, listener):
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.load_cert_chain(self.file, self.key)
+        # A handshake in `accept` would block the other clients.
+        return context.wrap_socket(listener, server_side=True, do_handshake_on_connect=False)
+
+
+class Server:
+    """An HTTP server on the loopback interface, or HTTPS with a Certificate. `answer` maps a Request to a Reply."""
+
+    def __init__(self, sandbox, network, answer, certificate=None):
+        self.network, self.answer, self.certificate = network, answer, certificate
         self.port = sandbox.port()
         self.address = f"{LOCAL}:{self.port}"
-        self.url = f"http://{self.address}"
+        self.url = f"{'https' if certificate else 'http'}://{self.address}"
         self.requests = []
         self.outage, self.is_up = None, threading.Event()
         self.listen()
@@ -159,6 +178,8 @@ class Server:
     def listen(self):
         self.listener = Listener((LOCAL, self.port), Handler)
         self.listener.owner = self
+        if self.certificate:
+            self.listener.socket = self.certificate.wrap(self.listener.socket)
         threading.Thread(target=self.listener.serve_forever, args=(0.05,), daemon=True).start()
 
     def close(self):
@@ -185,8 +206,8 @@ class Server:
 class DownloadHost(Server):
     """A second host that serves files by signed links, as a CDN does."""
 
-    def __init__(self, sandbox, network):
-        super().__init__(sandbox, network, self.download)
+    def __init__(self, sandbox, network, certificate=None):
+        super().__init__(sandbox, network, self.download, certificate)
         self.links = {}
         # A link expires after this many seconds, or after this many requests.
         self.link_seconds, self.link_uses = 3600, 1 << 30
@@ -215,10 +236,12 @@ class DownloadHost(Server):
 class Upstream:
     """The servers of a hub or a registry."""
 
-    def __init__(self, sandbox, answer):
+    def __init__(self, sandbox, answer, certificate=None):
         self.network = Network()
-        self.main = Server(sandbox, self.network, lambda it: self.intercept(it) or self.throttle() or answer(it))
-        self.downloads = DownloadHost(sandbox, self.network)
+        self.main = Server(
+            sandbox, self.network, lambda it: self.intercept(it) or self.throttle() or answer(it), certificate
+        )
+        self.downloads = DownloadHost(sandbox, self.network, certificate)
         self.servers = [self.main, self.downloads]
         self.address, self.url = self.main.address, self.main.url
         self.refusals = iter(())

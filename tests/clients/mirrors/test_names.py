@@ -156,6 +156,8 @@ class Commands(WithBuckets):
         repository = self.hub.add("acme/model", files)
         self.start_cache()
         del self.sandbox.variables["HOME"]
+        # Without HOME, the token could be looked for in the account's real home.
+        self.sandbox.variables["HF_TOKEN_PATH"] = str(self.sandbox.root / "absent")
         copy = self.sandbox.directory() / "model"
         self.check(f"get hf://acme/model {copy}", "^$")
         self.assert_same(read(copy), files)
