@@ -31,6 +31,21 @@ fn hub_rules() {
 }
 
 #[test]
+fn hub_requests() {
+    run("test_hub_requests");
+}
+
+#[test]
+fn hub_errors() {
+    run("test_hub_errors");
+}
+
+#[test]
+fn hub_login() {
+    run("test_hub_login");
+}
+
+#[test]
 fn registry() {
     run("test_registry");
 }

@@ -30,6 +30,11 @@ fn crashes() {
 }
 
 #[test]
+fn hub() {
+    run("test_hub");
+}
+
+#[test]
 fn tenants() {
     run("test_tenants");
 }

@@ -10,11 +10,30 @@ from harness import ROOT, Cache, reserve_ports
 
 sys.path.append(str(ROOT / "tests/clients"))
 
-from mirrors.hub import Hub  # noqa: E402
-from mirrors.server import Network, Reply, Server  # noqa: E402
+from mirrors.cache import NO_RECHECKS  # noqa: E402
+from mirrors.clients import HUB_SETTINGS, hf_login  # noqa: E402
+from mirrors.hub import EXPIRED_TOKEN, Hub, token_of  # noqa: E402
+from mirrors.models import digest_of_tensors, sharded_model  # noqa: E402
+from mirrors.server import Certificate, Network, Reply, Server  # noqa: E402
 from mirrors.system import Sandbox  # noqa: E402
 
-__all__ = ["Hub", "Mirror", "Network", "Reply", "Sandbox", "Server", "start"]
+__all__ = [
+    "EXPIRED_TOKEN",
+    "HUB_SETTINGS",
+    "NO_RECHECKS",
+    "Certificate",
+    "Hub",
+    "Mirror",
+    "Network",
+    "Reply",
+    "Sandbox",
+    "Server",
+    "digest_of_tensors",
+    "hf_login",
+    "sharded_model",
+    "start",
+    "token_of",
+]
 
 
 @dataclasses.dataclass

@@ -278,7 +278,7 @@ def test_file_with_another_digest_is_refused(mirror: Mirror, tmp_path: Path, nam
     file = repository.commits[repository.refs["main"]][name]
     file.etag = "0" * len(file.etag)
     options: dict[str, Any] = {"mirror_url": closed_port(), "fallback": {"hf": mirror.hub.url}} if is_direct else {}
-    with pytest.raises(OSError, match="digest" if is_direct else None):
+    with pytest.raises(OSError, match="digest"):
         fetch_directory(f"hf://{repository.name}", tmp_path / "model", client=Client(timeout=2, **options))
     assert not (tmp_path / "model").exists()
 

@@ -17,8 +17,8 @@ class VolumeCase(Case):
         self.files = random_model("model") | {"sub dir/é": b"nested", "empty": b""}
         self.repository = self.hub.add("acme/model", self.files)
 
-    def start_host(self, *flags, cache_flags=()):
-        self.start(*mirror_of("huggingface", self.hub, "revalidate-after=0s"), "--bucket=data", *cache_flags)
+    def start_host(self, *flags, cache_flags=(), settings="revalidate-after=0s"):
+        self.start(*mirror_of("huggingface", self.hub, settings), "--bucket=data", *cache_flags)
         self.secret = {"INFINICACHE_MIRROR_URL": self.cache.url, "INFINICACHE_SERVERS": self.cache.s3}
         self.host = Host(self.sandbox, [self.cache.url, self.cache.s3], *flags)
         self.addCleanup(lambda: self.assertNotIn("panicked", self.host.log.read_text()))
