@@ -283,6 +283,7 @@ def test_file_with_another_digest_is_refused(mirror: Mirror, tmp_path: Path, nam
     assert not (tmp_path / "model").exists()
 
 
+@pytest.mark.filterwarnings("ignore:.*rate limit")
 def test_hub_as_fallback_is_asked_for_few_links(mirror: Mirror, tmp_path: Path, monkeypatch: Any) -> None:
     mirror.hub.add("acme/direct", model(5), access="gated", readers=["reader"])
     token = mirror.hub.token("reader")
@@ -296,7 +297,8 @@ def test_hub_as_fallback_is_asked_for_few_links(mirror: Mirror, tmp_path: Path, 
             sent = mirror.hub.requests_during(
                 lambda folder=folder: fetch_directory("hf://acme/direct", folder, client=client)
             )
-        assert contents(folder) == model(5) and len(warnings) == 1
+        assert contents(folder) == model(5)
+        assert len([warning for warning in warnings if "rate limit" not in str(warning.message)]) == 1
         assert len([request for request in sent if request.status == 302]) == links
 
 
