@@ -21,8 +21,10 @@ from mirrored import (
     Certificate,
     Hub,
     Mirror,
+    MirroringCache,
     Sandbox,
     digest_of_tensors,
+    mirror_of,
     sharded_model,
     token_of,
 )
@@ -257,3 +259,18 @@ def test_ca_variables_are_trusted(
     done = run(FETCH, f"hf://acme/{variable}", options, tmp_path, sys.executable, **{variable: str(certificate.file)})
     assert (done.returncode == 0) == is_trusted, done.stderr
     assert not is_trusted or contents(tmp_path / "model") == files
+
+
+@pytest.mark.parametrize("name", ["hf://acme/pinned", "repo/llama"])
+def test_pinned_model_loads_while_its_origin_is_down(name: str, sandbox: Any) -> None:
+    hub = Hub(sandbox)
+    files = sharded_model("pinned", 2, MIB)
+    hub.add("acme/pinned", files)
+    hub.add("acme/repo", {f"llama/{path}": content for path, content in files.items()})
+    flags = [*mirror_of("huggingface", hub, "auth-ttl=0s"), hub.bucket("repo", "acme/repo") + ",ttl=1ms"]
+    cache = MirroringCache(sandbox, flags).wake()
+    cache.warm("--pin", name if name.startswith("hf:") else f"{name}/")
+    with hub.down():
+        tensors = load(name, client=Client(cache.s3, mirror_url=cache.url))
+    digests = {name: f"sha256:{hashlib.sha256(tensor.numpy().data).hexdigest()}" for name, tensor in tensors.items()}
+    assert digests == digest_of_tensors(files)

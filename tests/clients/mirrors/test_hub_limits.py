@@ -77,7 +77,7 @@ class Documents(Case):
         before = self.peak()
         self.assertIn(b"a valid listing", fetch(self.cache.s3, "/branch?list-type=2").body)
         self.assertEqual(fetch(self.cache.url, "/v2/hf.co/acme/model/manifests/latest").status, 502)
-        self.assertIn("no file matches", self.cache.warm("--pin", "hf://acme/model", check=False).stdout)
+        self.assertIn("not that of a hub", self.cache.warm("--pin", "hf://acme/model", check=False).stdout)
         with self.hub.down():
             self.assertEqual(fetch(self.cache.url, f"/acme/model/resolve/{self.commit}/absent").status, 404)
         self.assertLess(self.peak() - before, 100 * MIB)

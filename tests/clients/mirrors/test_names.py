@@ -221,5 +221,5 @@ class Commands(WithBuckets):
             self.check(f"{command} models/absent", (3, "no such key$"))
         self.check("get acme/plain/", (3, "--recursive"))
         self.check("warm hf://acme/gated", (5, "HF_TOKEN"))
-        self.check("warm --pin hf://acme/gated", (1, "credentials-file"), HF_TOKEN=self.hub.token("alice"))
+        self.check("warm --pin hf://acme/gated", "pinned 2 objects", HF_TOKEN=self.hub.token("alice"))
         self.check(f"get hf://acme/gated {self.sandbox.directory()}", (5, "HF_TOKEN"))

@@ -52,6 +52,18 @@ class Pins(OwnCredentials):
         repository.commit(newer)
         until(lambda: self.pinned() == sum(map(len, newer.values())), "the pin to follow its branch")
 
+    def test_a_pin_does_not_ask_again_about_the_files_of_its_commit(self):
+        hub = Hub(self.sandbox)
+        hub.add("acme/model", random_model("unchanged", 1000))
+        self.start(*mirror_of("huggingface", hub, "auth-ttl=0s,ttl=0s"), "--pin-interval", "1s").wake()
+        self.command("warm", "--pin", "hf://acme/model")
+
+        def three_rounds():
+            before = len(hub.main.requests)
+            until(lambda: sum("/revision/" in it.path for it in hub.main.requests[before:]) >= 3, "the pin is checked")
+
+        self.assertEqual([it.path for it in hub.requests_during(three_rounds) if "resolve" in it.path], [])
+
     def test_the_users_token_fetches_what_the_mirror_may_not(self):
         hub, files = Hub(self.sandbox), random_model("gated", MIB)
         # The gated model's card is public, and so is read from the pages of this one.

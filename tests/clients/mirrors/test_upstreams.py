@@ -281,6 +281,7 @@ class Hubs(Case):
         self.mirror("ttl=1h,revalidate-after=never")
         self.assertEqual(fetch(self.cache.url, TARGET, method="HEAD").status, 200)
         repository.commits.clear()
+        self.hub.downloads.links.clear()
         repository.commit(files := random_model("new", 1000))
         self.assert_same(fetch(self.cache.url, TARGET).body, files[WEIGHTS])
 
@@ -302,11 +303,10 @@ class Hubs(Case):
     def test_one_link_serves_all_pages_of_a_file(self):
         bind_links(self.hub)
         self.mirror()
-        # The first file shows that the hub redirects. The first two pages of a file start together.
-        for name, size, limit in [("acme/first", 9 * MIB, 4), ("acme/model", 49 * MIB, 2)]:
-            self.hub.add(name, files := random_model(name, size))
-            self.assert_same(self.download(name, WEIGHTS), files[WEIGHTS])
-            self.assertIn(len(gets(self.hub.main, f"/{name}/resolve/")), range(1, limit + 1))
+        self.hub.add("acme/model", files := random_model("pages", 49 * MIB))
+        self.assert_same(self.download("acme/model", WEIGHTS), files[WEIGHTS])
+        # The link is that of the HEAD.
+        self.assertEqual(gets(self.hub.main, "/resolve/"), [])
         self.assertEqual({it.status for it in self.hub.downloads.requests}, {206})
 
     def test_a_link_may_serve_no_other_range_than_its_own(self):
@@ -337,6 +337,8 @@ class Hubs(Case):
         intercept(self.hub.main, rename)
         self.mirror("allow=acme/*")
         self.assertEqual(fetch(self.cache.url, TARGET, method="HEAD").status, 200)
+        # The download needs a new link.
+        self.hub.downloads.links.clear()
         self.assertEqual(fetch(self.cache.url, TARGET).status, 403)
         self.assertEqual(gets(self.hub.main, "/other/"), [])
 
@@ -347,7 +349,8 @@ class Limits(Case):
     def setUp(self):
         super().setUp()
         self.hub, files = Hub(self.sandbox), random_model("limited", 25 * MIB)
-        self.hub.add("acme/model", files)
+        # The link to a public file would belong to nobody.
+        self.hub.add("acme/model", files, access="gated", readers=["alice", "bob"])
         self.content, self.alice, self.bob = files[WEIGHTS], self.hub.token("alice"), self.hub.token("bob")
         self.is_limited, self.waits = threading.Event(), itertools.repeat(300)
 

@@ -63,3 +63,14 @@ class HubRules(VolumeCase):
         self.hub.add("acme/icon", files := {"Icon\r": b"icon", "config.json": b"{}"})
         self.start_host()
         self.assertEqual(self.volume("hf://acme/icon").publish().read(), files)
+
+    def test_a_pinned_model_is_mounted_while_its_hub_is_down(self):
+        self.hub.add("acme/gated", self.files, access="gated", readers=["alice"])
+        secret = {"HF_TOKEN": self.hub.token("alice")}
+        self.start_host(settings="auth-ttl=0s", cache_flags=[self.hub.bucket("repo", "acme/model") + ",ttl=1ms"])
+        self.cache.wake().warm("--pin", "hf://acme/model", "hf://acme/gated", "repo/", **secret)
+        with self.hub.down():
+            for source in "hf://acme/model", "s3://repo":
+                with self.subTest(source):
+                    self.assert_same(self.volume(source).publish().read(), self.files)
+            self.assert_refused(self.volume("hf://acme/gated", secret), "the origin is unavailable")

@@ -10,6 +10,7 @@ use clap::{Args, Subcommand};
 use infinicache_client::Name;
 use infinicache_engine::Error;
 use infinicache_host::{clock, random};
+use infinicache_hub::MAX_RATE_LIMIT_WAIT;
 use infinicache_proxy::is_declared_pin;
 use infinicache_remote::{LeaderClient, ProxySet};
 use infinicache_wire::pins::{FilePages, Pin, PinDelay, PinState};
@@ -37,10 +38,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How long the leader may take to notice a request.
 const ACKNOWLEDGE_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// How long `warm --pin` waits without progress once the leader has reported throttling. The public hub's
-/// limits last for 5 minutes.
-const THROTTLED_TIMEOUT: Duration = Duration::from_mins(15);
 
 #[derive(Args)]
 #[command(after_help = exit::help(EXAMPLES))]
@@ -211,7 +208,7 @@ async fn wait(leader: &LeaderClient, name: &str, is_quiet: bool) -> Result<Pin> 
         let pin = pin.context("the pin was removed or lost")?;
         let is_throttled = pin.delay == Some(PinDelay::Throttled);
         if is_throttled && !mem::replace(&mut has_announced, true) {
-            let limit = human::time(THROTTLED_TIMEOUT);
+            let limit = human::time(MAX_RATE_LIMIT_WAIT);
             exit::notice(format_args!(
                 "{name:?}: waiting for a rate limit to end, for up to {limit} without progress"
             ));
@@ -219,7 +216,7 @@ async fn wait(leader: &LeaderClient, name: &str, is_quiet: bool) -> Result<Pin> 
         let is_delayed = is_throttled && pin.state.error().is_some() && {
             stalled.take_if(|(bytes, _)| *bytes != pin.cached_bytes);
             let (_, since) = stalled.get_or_insert((pin.cached_bytes, clock::now()));
-            clock::now() - *since < THROTTLED_TIMEOUT
+            clock::now() - *since < MAX_RATE_LIMIT_WAIT
         };
         match pin.state {
             PinState::Failed(_) if is_delayed => {}

@@ -20,8 +20,10 @@ use infinicache_http::Store;
 use infinicache_hub::{self as hub, Entry, Repository, WaitObserver, file_target};
 use infinicache_origin::OriginOptions;
 use infinicache_web::json::Json;
-use infinicache_wire::contents::{Contents, MIRROR_PATH, selects_file};
-use infinicache_wire::pins::FilePages;
+use infinicache_wire::{
+    contents::{Contents, MIRROR_PATH, selects_file},
+    pins::FilePages,
+};
 use tokio::time;
 
 use self::{

@@ -1,6 +1,6 @@
 //! Warms pinned content within the leader's process, with the mirrors' own credentials.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use http::{HeaderMap, Method};
 use infinicache_http::Store;
@@ -14,6 +14,10 @@ use super::{
 };
 use crate::{metrics::MirrorMetrics, mirror::Mirror, options::MirrorOptions};
 
+/// How often a pin asks again about a public file of an unchanged commit. It grants nothing, and with `auth-ttl`, a pin
+/// of 600 files would use up the public hub's limit.
+const FILE_CHECK_INTERVAL: Duration = Duration::from_hours(24);
+
 /// Returns a client of mirrors that nobody else can reach, and that use their own credentials for
 /// every repository. Clients still need the upstream's permission to read what they have cached.
 pub(super) fn private_client(
@@ -25,6 +29,7 @@ pub(super) fn private_client(
     options.mirror_path_prefix = None;
     for spec in options.mirrors.iter_mut() {
         spec.publishes_all = true;
+        spec.auth_ttl = FILE_CHECK_INTERVAL;
     }
     let mirror = Mirror::new(&options, origins, Some(store), &MirrorMetrics::default());
     let invalid = |_| WarmError::Invalid("a mirror's credentials-file is missing or invalid");
