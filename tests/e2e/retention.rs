@@ -118,6 +118,7 @@ impl Setup {
         let output = command
             .args(line.split(' '))
             .args(["--server", &server])
+            .env("HF_HUB_DISABLE_IMPLICIT_TOKEN", "1")
             .output();
         let output = output.await.unwrap();
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();

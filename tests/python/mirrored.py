@@ -10,7 +10,8 @@ from harness import ROOT, Cache, reserve_ports
 
 sys.path.append(str(ROOT / "tests/clients"))
 
-from mirrors.cache import NO_RECHECKS  # noqa: E402
+from mirrors.cache import NO_RECHECKS, mirror_of  # noqa: E402
+from mirrors.cache import Cache as MirroringCache  # noqa: E402
 from mirrors.clients import HUB_SETTINGS, hf_login  # noqa: E402
 from mirrors.hub import EXPIRED_TOKEN, Hub, token_of  # noqa: E402
 from mirrors.models import digest_of_tensors, sharded_model  # noqa: E402
@@ -24,12 +25,14 @@ __all__ = [
     "Certificate",
     "Hub",
     "Mirror",
+    "MirroringCache",
     "Network",
     "Reply",
     "Sandbox",
     "Server",
     "digest_of_tensors",
     "hf_login",
+    "mirror_of",
     "sharded_model",
     "start",
     "token_of",

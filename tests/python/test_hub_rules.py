@@ -116,7 +116,7 @@ def test_cold_iterate_resolves_each_file_once(mirror: Mirror, has_token: bool) -
     name = f"acme/cold-{has_token}"
     mirror.hub.add(name, files := sharded_model(name, 2, 24 * MIB))
     assert_iterates(name, files, Client(mirror_url=mirror.url, hf_token=mirror.hub.token("alice") if has_token else ""))
-    mirror.hub.assert_few_requests(name, has_token, is_listed=False)
+    mirror.hub.assert_few_requests(name, is_listed=False)
 
 
 @pytest.mark.parametrize("way", ["fetch_directory", "iterate"])

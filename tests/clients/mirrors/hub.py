@@ -303,15 +303,15 @@ class Hub(Upstream):
         routes = [RESOLVED.fullmatch(path) or RESOLVE.fullmatch(path) for path in paths]
         return collections.Counter(unquote(route["path"]) for route in routes if route and route["name"] == name)
 
-    def assert_few_requests(self, name, has_token, is_listed=True):
+    def assert_few_requests(self, name, is_listed=True):
         """Asserts that each file of a repository has cost only the resolver requests that a mirror needs for it.
 
-        Those are a HEAD, an anonymous one that tells whether a token's file is public, and the GET of a small file.
-        If no listing has told the size of a small file, each HEAD must follow its redirect too.
+        Those are a HEAD and the GET of a small file, whose HEAD must follow its redirect too if no listing has told its
+        size. A file that requires a token first has an anonymous HEAD, which is refused.
         """
         counts = self.requests_by_file(name)
-        for_large = 2 if has_token else 1
-        for_small = 1 + (for_large if is_listed else 2 * for_large)
+        for_large = 1 if self.repositories["model", name].access == "public" else 2
+        for_small = for_large + (1 if is_listed else 2)
         excess = [path for path, count in counts.items() if count > (for_large if path.endswith(LARGE) else for_small)]
         assert counts and not excess, f"too many requests for {excess}: {dict(counts)}"
 

@@ -38,12 +38,16 @@ class RateLimits(Case):
 
     def test_commands_wait_as_long_as_the_hub_says(self) -> None:
         buckets = [self.limited_bucket(f"origin-{it}", it, WAIT_SECONDS) for it in ("api", "resolvers")]
+        buckets += [self.limited_bucket(f"long-{it}", it, MAX_WAIT_SECONDS - 60) for it in ("api", "resolvers")]
         cache = self.start(*mirror_of("huggingface", self.hub), *buckets).wake()
         root = self.sandbox.root
 
-        log = root / "patient.log"
         variables = cache.client_variables() | {"HF_TOKEN": self.limit("patient", "resolvers", MAX_WAIT_SECONDS - 60)}
-        patient = self.sandbox.start([cache.binary, "get", "hf://acme/patient", "patient", TIMEOUT], log, **variables)
+        patient = {}
+        for name in "hf://acme/patient", "s3://long-api/", "s3://long-resolvers/":
+            log = self.sandbox.directory() / "log"
+            words = [cache.binary, "get", "-r", name, log.with_name("copy"), TIMEOUT]
+            patient[name] = self.sandbox.start(words, log, **variables), log
 
         with ThreadPoolExecutor(8) as pool:
 
@@ -66,7 +70,8 @@ class RateLimits(Case):
             with self.subTest(user):
                 result = run.result()
                 self.assertEqual(result.returncode, 0, result.stderr)
-                self.assertIn("rate limit", result.stderr)
+                # The cache itself waits out a short limit of a bucket's origin.
+                self.assertEqual("rate limit" in result.stderr, not user.startswith("origin"))
                 self.assertNotIn("rate limit", result.stdout)
                 # Only the requests that were under way. Polling would be refused more often.
                 self.assertIn(self.hub.refusals_of(user), range(1, 7))
@@ -75,9 +80,10 @@ class RateLimits(Case):
         with self.subTest("twice"):
             self.assertNotEqual(twice.result().returncode, 0)
             self.assertIn("rate limit", twice.result().stderr.splitlines()[-1])
-        with self.subTest("patient"):
-            until(lambda: patient.poll() is not None or "rate limit" in log.read_text(), "the wait is reported")
-            self.assertIsNone(patient.poll(), log.read_text())
+        for name, (process, log) in patient.items():
+            with self.subTest(name):
+                until(lambda p=process, log=log: p.poll() is not None or "rate limit" in log.read_text(), "it waits")
+                self.assertIsNone(process.poll(), log.read_text())
 
     def test_an_anonymous_get_waits_for_a_new_link_within_a_file(self) -> None:
         self.hub.add(

@@ -37,7 +37,7 @@ class Links(MirroredHub):
                 files = sharded_model(name, 1, 3 * PAGE)
                 self.hub.add(f"acme/{name}", files, access=access, readers=["alice"])
                 self.assert_same(self.get_directory(f"hf://acme/{name}", HF_TOKEN=credential), files)
-                self.hub.assert_few_requests(f"acme/{name}", has_token=bool(credential))
+                self.hub.assert_few_requests(f"acme/{name}")
 
     def test_readers_with_one_token_cost_no_more_than_one(self) -> None:
         token = self.hub.token("alice")
@@ -51,7 +51,7 @@ class Links(MirroredHub):
 
             self.hub.main.requests.clear()
             together(readers, read)
-            self.hub.assert_few_requests(name, has_token=True)
+            self.hub.assert_few_requests(name)
             return [request.target for request in self.hub.counted("api")]
 
         alone = cost("acme/alone", 1)

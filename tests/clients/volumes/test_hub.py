@@ -23,7 +23,7 @@ class HubRules(VolumeCase):
             with self.subTest(name):
                 self.hub.add(name, files := sharded_model(name, 1, 24 * MIB))
                 self.assert_same(self.volume(f"hf://{name}", secret).publish().read(), files)
-                self.hub.assert_few_requests(name, has_token=bool(secret))
+                self.hub.assert_few_requests(name)
 
     def test_a_call_waits_out_a_rate_limit(self):
         self.start_host()

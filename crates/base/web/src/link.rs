@@ -86,6 +86,8 @@ pub struct DownloadLink<L> {
     /// Held while the link is requested.
     requesting: tokio::sync::Mutex<()>,
     expects_link: Arc<AtomicBool>,
+    /// True if this file is known to have a link, whatever the server does with others.
+    has_link: bool,
     /// True if the download host serves a range only by a link that was requested for it.
     needs_link_per_range: AtomicBool,
 }
@@ -96,6 +98,7 @@ impl<L: Clone + PartialEq> DownloadLink<L> {
     /// part of any file with a link.
     pub fn new(known: Option<L>, expects_link: Arc<AtomicBool>) -> Self {
         Self {
+            has_link: known.is_some(),
             kept: Mutex::new(known),
             requesting: tokio::sync::Mutex::default(),
             expects_link,
@@ -128,7 +131,8 @@ impl<L: Clone + PartialEq> DownloadLink<L> {
         let mut was_link_refused = false;
         if !self.needs_link_per_range.load(Relaxed) {
             // Without the range, a server that has the file itself would start to send all of it.
-            if !self.expects_link.load(Relaxed)
+            if !self.has_link
+                && !self.expects_link.load(Relaxed)
                 && let Handling::Responds(response, link) = requests.send_to_server(true).await?
             {
                 return Ok(self.keep_after::<R>(response, link));

@@ -32,7 +32,7 @@ use crate::{
 /// The minimum wait for the cache while the upstream is down.
 const STALE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a client that has its own response waits to learn whether that is public.
+/// How long a client with credentials waits to learn whether a response is public.
 const PUBLIC_WAIT: Duration = Duration::from_secs(1);
 
 /// The name and the response of the request that has confirmed a branch, unless none was needed.
@@ -172,13 +172,14 @@ impl Responses {
     ) -> Option<Arc<MetadataResponse>> {
         let name = request.name();
         let is_fresh = |it: &MetadataResponse| self.is_fresh(it, request.is_immutable());
-        let own = self.store.own(caller, &name).filter(|it| is_fresh(it));
+        let own = || self.store.own(caller, &name).filter(|it| is_fresh(it));
         let is_personal = request.is_personal() && caller.credentials.is_some();
-        if is_personal && own.is_some() {
-            return own;
+        if is_personal && let Some(own) = own() {
+            return Some(own);
         }
         let public = self.store.fresh_public(caller, &name, is_fresh).await;
-        public.filter(|_| !is_personal).or(own)
+        // Another reader's request may have ended during that lookup.
+        public.filter(|_| !is_personal).or_else(own)
     }
 
     /// Returns the last response in this process that names the commit of the request's branch.
@@ -266,30 +267,38 @@ impl Responses {
         let (name, auth_ttl) = (request.name(), self.upstream.spec.auth_ttl);
         let public = at_commit.or_else(|| self.store.public_copy(caller, &name));
         let is_new = !has_pointer && public.is_none() && self.store.own(caller, &name).is_none();
-        let own = self.start(request, caller.clone(), is_new);
         if caller.credentials.is_none() || self.store.is_private(caller, &name) {
-            return own;
+            return self.start(request, caller.clone(), is_new);
         }
-        let (responses, request, anonymous) = (self.clone(), request.clone(), caller.anonymous());
-        let is_personal = request.is_personal();
-        let fetch_anonymously = move || responses.start(&request, anonymous.clone(), false);
+        let (responses, request, caller) = (self.clone(), request.clone(), caller.clone());
         // Anonymous requests have the lowest limit, so they do not repeat what is known.
         let known = public.filter(|it| it.is_within(auth_ttl));
-        let started = known.is_none().then(&fetch_anonymously);
+        let began = clock::now();
         let either = async move {
-            let own = own.await;
-            let public = match known.filter(|it| own.as_ref().is_ok_and(|own| own.agrees_with(it)))
-            {
-                Some(known) => Some(known),
-                None => {
-                    let public = started.unwrap_or_else(fetch_anonymously);
-                    clock::within(PUBLIC_WAIT, public)
-                        .await
-                        .and_then(Result::ok)
-                }
+            let fetch_public = async || {
+                let fetching = responses.start(&request, caller.anonymous(), false);
+                let response = clock::within(PUBLIC_WAIT, fetching).await?.ok()?;
+                response.is_granted().then_some(response)
             };
-            match (own, public.filter(|it| it.is_granted())) {
-                (Ok(own), _) if is_personal && own.is_granted() => Ok(own),
+            let fetch_own = || responses.start(&request, caller.clone(), is_new);
+            let (own, public) = match known {
+                Some(known) => match fetch_own().await {
+                    Ok(own) if own.agrees_with(&known) => (Ok(own), Some(known)),
+                    own => (own, fetch_public().await),
+                },
+                None if request.is_personal() => tokio::join!(fetch_own(), fetch_public()),
+                // The caller's own request could add nothing to a public response.
+                None => match fetch_public().await {
+                    Some(public) => return Ok(public),
+                    // Another reader that has waited for the same refusal may have been faster.
+                    None => match responses.store.own(&caller, &name) {
+                        Some(own) if own.began >= Some(began) => return Ok(own),
+                        _ => (fetch_own().await, None),
+                    },
+                },
+            };
+            match (own, public) {
+                (Ok(own), _) if request.is_personal() && own.is_granted() => Ok(own),
                 (_, Some(public)) => Ok(public),
                 (own, None) => own,
             }

@@ -304,9 +304,12 @@ impl Warmer {
         let mut headers = HeaderMap::clone(&item.headers);
         for check in 0..=CHECKS {
             let mut response = self.client.get(&item.target, &headers).await?;
-            while let Some(piece) = next_bytes(&mut response).await? {
-                if check == 0 {
-                    on_bytes(piece.len());
+            loop {
+                match next_bytes(&mut response).await {
+                    Ok(Some(piece)) if check == 0 => on_bytes(piece.len()),
+                    Ok(Some(_)) => {}
+                    Ok(None) => break,
+                    Err(error) => return Err(self.explain(item, error).await),
                 }
             }
             if response
@@ -320,6 +323,18 @@ impl Warmer {
             time::sleep(CHECK_DELAY.wait(check)).await;
         }
         Err(WarmError::NotKept)
+    }
+
+    /// Returns the reason why a download has ended with `error`. The mirror can state one, such as a wrong digest,
+    /// only to the next request for the file's end.
+    async fn explain(&self, item: &Item, error: WarmError) -> WarmError {
+        let mut headers = HeaderMap::clone(&item.headers);
+        headers.insert(RANGE, HeaderValue::from_static("bytes=-1"));
+        self.client
+            .get(&item.target, &headers)
+            .await
+            .err()
+            .unwrap_or(error)
     }
 }
 

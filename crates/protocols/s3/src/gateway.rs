@@ -1,8 +1,11 @@
 //! The steps of a request: parse its URL, authenticate, choose the operation, authorize, and run it.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering::Relaxed},
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -11,7 +14,7 @@ use http::{StatusCode, header};
 use infinicache_daemon::follow;
 use infinicache_host::{clock, random};
 use infinicache_http::{ByteStream, Handler, Request, Response, Store, content_range};
-use infinicache_origin::KeyOrigins;
+use infinicache_origin::{KeyOrigins, ListQuery};
 use infinicache_web::rate_limit;
 use infinicache_wire::HiddenDatabase;
 use tracing::debug;
@@ -32,6 +35,9 @@ use crate::{
     target::Target,
     writes::{destination::Destination, write_back},
 };
+
+/// How long a failed read waits to learn whether its hub is limiting requests.
+const HUB_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The S3 API of a cache.
 #[derive(Debug)]
@@ -113,23 +119,39 @@ impl Gateway {
             request,
         };
         let (bucket, key) = (call.bucket.clone(), call.target.key.clone());
-        run(operation, call, body).await.map_err(|mut error| {
-            if error.status() == StatusCode::SERVICE_UNAVAILABLE {
-                error.pause = self.requested_pause(&bucket.stored_key(&key));
-            }
-            error
-        })
+        let mut result = run(operation, call, body).await;
+        if let Err(error) = &mut result
+            && error.status() == StatusCode::SERVICE_UNAVAILABLE
+        {
+            error.pause = Box::pin(self.requested_pause(bucket.stored_key(&key))).await;
+        }
+        result
     }
 
-    /// Returns the pause for which the origin of a stored key has asked this process.
-    fn requested_pause(&self, key: &Bytes) -> Option<Pause> {
-        let origin = &self.services.buckets.origin(key)?.origin;
+    /// Returns the pause for which the origin of a stored key asks this process.
+    async fn requested_pause(&self, key: Bytes) -> Option<Pause> {
+        let key = self.services.buckets.origin(&key)?;
+        let (origin, name) = (key.origin, key.name);
+        let remaining = || origin.down_until()?.checked_duration_since(clock::now());
+        // The leader may have met the limit, and does not say when it ends. While it lasts, this asks once a minute.
+        if origin.is_hub() && remaining().is_none() {
+            let asking = async {
+                if name.is_empty() {
+                    let _ = origin
+                        .list_page(&ListQuery {
+                            delimiter: "/".into(),
+                            limit: 1,
+                            ..ListQuery::default()
+                        })
+                        .await;
+                } else {
+                    let _ = origin.stat(&name).await;
+                }
+            };
+            clock::within(HUB_PROBE_TIMEOUT, asking).await;
+        }
         Some(Pause {
-            seconds: origin
-                .down_until()?
-                .checked_duration_since(clock::now())?
-                .as_secs()
-                + 1,
+            seconds: remaining()?.as_secs() + 1,
             is_hub_limit: origin.is_hub(),
         })
     }

@@ -118,7 +118,8 @@ pub(in crate::command) fn with_status(error: WarmError) -> anyhow::Error {
         WarmError::Status(status, _) => status.as_u16(),
         WarmError::NoMatch(_) => 404,
         WarmError::NotKept => 403,
-        WarmError::Connection(_) | WarmError::RateLimit(_) => 503,
+        WarmError::Connection(_) => 503,
+        WarmError::RateLimit(_) => 429,
         WarmError::Invalid(_) => return error.into(),
     };
     let summary = format!("{:#}", anyhow::Error::new(error));
@@ -133,7 +134,9 @@ pub(in crate::command) fn with_status(error: WarmError) -> anyhow::Error {
         )
         .into(),
         403 => Error::Refused(summary.into()).into(),
-        429 | 502..=504 => Error::Unreachable(summary).into(),
+        // The client has waited already, so this is not retried.
+        429 => ExitReason::Incomplete { summary, status: 6 }.into(),
+        502..=504 => Error::Unreachable(summary).into(),
         _ => anyhow::Error::msg(summary),
     }
 }

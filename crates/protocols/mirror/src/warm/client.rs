@@ -149,7 +149,8 @@ impl Client {
             .await
             .unwrap_or_default();
         let error = Json::parse(&body).and_then(|json| json.get("errors").items().next());
-        let stated = error.and_then(|error| error.get("message").string());
+        let stated =
+            error.and_then(|error| Some(error.get("message").string()?.escape_debug().to_string()));
         let Refusal {
             status, message, ..
         } = Refusal::of(response.status(), response.headers());
@@ -234,7 +235,7 @@ impl Transport for HubApi<'_> {
 }
 
 fn refused(status: StatusCode, message: Option<String>) -> WarmError {
-    let message = message.map(|it| format!(": {}", it.escape_debug()));
+    let message = message.map(|it| format!(": {it}"));
     WarmError::Status(status, message.unwrap_or_default())
 }
 
