@@ -160,7 +160,7 @@ impl Error {
             // A hub says the same of a repository that does not exist.
             401 | 403 => (
                 ErrorKind::Unauthorized,
-                "; access denied: check the name and the mirror's rules; a gated or private model requires your own HF_TOKEN",
+                "; access denied: check the name and the mirror's rules; a gated or private model requires your own HF_TOKEN or a current `hf auth login`",
             ),
             404 => (ErrorKind::NotFound, ""),
             429 | 500.. => (ErrorKind::Unreachable, ""),

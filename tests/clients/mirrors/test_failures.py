@@ -1,12 +1,14 @@
 """Tests downloads while the cache hibernates, fails over or has no room."""
 
+import contextlib
+
 from .cache import IMPATIENT, mirror_of
 from .case import Case
 from .clients import Containerd, Skopeo, fetch_from_registry, hf_download, midway_progress, take_files
 from .hub import Hub, random_model, real_model
 from .images import Image
 from .registry import Registry
-from .system import MIB, until
+from .system import MIB, kill, until
 
 WEIGHTS = "model.safetensors"
 
@@ -63,6 +65,22 @@ class Failures(Case):
 
     def test_a_download_through_the_leader_resumes_after_two_nodes_and_the_leader(self):
         self.kill_during_download(is_through_leader=True)
+
+    def test_warm_fetches_again_what_passed_the_cache_by_during_a_failover(self):
+        hub = Hub(self.sandbox)
+        hub.add("acme/model", random_model("warmed", 24 * MIB))
+        cache = self.start(*mirror_of("huggingface", hub), "--proxies", "2").wake()
+        leader, (follower,) = cache.roles()
+        download, victims = hub.downloads.answer, [leader["pid"]]
+
+        def kill_leader(request):
+            with contextlib.suppress(IndexError):
+                kill(victims.pop())
+            return download(request)
+
+        hub.downloads.answer = kill_leader
+        self.sandbox.run([cache.binary, "warm", "--mirror-url", f"http://{follower['mirror']}", "hf://acme/model"])
+        self.assertEqual(victims, [])
 
     def test_a_blob_through_a_follower_survives_two_nodes_and_the_leader(self):
         registry = Registry(self.sandbox)

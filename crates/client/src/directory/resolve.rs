@@ -108,8 +108,7 @@ impl Source {
         let scope = self.patterns().scope();
         let mut files = hub.list(at, &revision, &scope).await?;
         if files.is_empty() && !scope.is_empty() {
-            let text =
-                format!("the patterns select no file, because there is none at or below {scope:?}");
+            let text = format!("the repository has no file at or below {scope:?}");
             return Err(Error::new(ErrorKind::NotFound, text));
         }
         files.sort_by(|one, other| one.name.cmp(&other.name));

@@ -319,7 +319,12 @@ impl Warmer {
             {
                 return Ok(());
             }
-            headers.insert(RANGE, HeaderValue::from_static("bytes=0-0"));
+            // Pages that passed the cache by, as during a failover, are stored only if they are read again.
+            if check == CHECKS / 2 {
+                headers.remove(RANGE);
+            } else {
+                headers.insert(RANGE, HeaderValue::from_static("bytes=0-0"));
+            }
             time::sleep(CHECK_DELAY.wait(check)).await;
         }
         Err(WarmError::NotKept)
