@@ -81,3 +81,5 @@ vars(torch.ops._C).update(
 )
 CPUModelRunner.warming_up_model = _allocate_stage_inputs
 CPUWorker._should_warm_up_model = lambda _: True
+# On a processor with AMX, vLLM would choose compiled kernels for small matrices.
+torch.cpu._is_amx_tile_supported = lambda: False
