@@ -250,7 +250,9 @@ async fn missing_ca_bundle_is_reported_at_startup() {
     command.arg("--policy-file").arg(&policies);
     command
         .env("SSL_CERT_FILE", "/dev/null")
-        .env_remove("SSL_CERT_DIR");
+        .env_remove("SSL_CERT_DIR")
+        .env_remove("REQUESTS_CA_BUNDLE")
+        .env_remove("CURL_CA_BUNDLE");
     command.stderr(fs::File::create(&log).unwrap());
     let _up = Up::from(command, redis).await;
     let log = fs::read_to_string(log).unwrap();
