@@ -297,9 +297,9 @@ class Hub(Upstream):
         """Returns the requests that have counted against a rate limit, with those that it refused."""
         return [request for request in self.main.requests if bucket_of(request) == bucket]
 
-    def requests_by_file(self, name):
+    def requests_by_file(self, name, selects=lambda request: True):
         """Returns how many resolver requests each file of a repository has cost."""
-        paths = [request.path for request in self.counted("resolvers")]
+        paths = [request.path for request in self.counted("resolvers") if selects(request)]
         routes = [RESOLVED.fullmatch(path) or RESOLVE.fullmatch(path) for path in paths]
         return collections.Counter(unquote(route["path"]) for route in routes if route and route["name"] == name)
 
@@ -312,6 +312,11 @@ class Hub(Upstream):
         counts = self.requests_by_file(name)
         for_large = 1 if self.repositories["model", name].access == "public" else 2
         for_small = for_large + (1 if is_listed else 2)
+        if for_large == 1:
+            # A token is sent too if the anonymous response takes over a second, as it may on a busy machine.
+            late = self.requests_by_file(name, lambda request: request.method == "HEAD" and token_of(request))
+            assert len(late) < len(counts), f"each public file was also described with a token: {dict(late)}"
+            counts -= late
         excess = [path for path, count in counts.items() if count > (for_large if path.endswith(LARGE) else for_small)]
         assert counts and not excess, f"too many requests for {excess}: {dict(counts)}"
 

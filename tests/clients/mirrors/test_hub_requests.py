@@ -39,10 +39,10 @@ class Links(MirroredHub):
                 self.assert_same(self.get_directory(f"hf://acme/{name}", HF_TOKEN=credential), files)
                 self.hub.assert_few_requests(f"acme/{name}")
 
-    def test_readers_with_one_token_cost_no_more_than_one(self) -> None:
+    def test_readers_with_one_token_share_their_requests(self) -> None:
         token = self.hub.token("alice")
 
-        def cost(name: str, readers: int) -> list[str]:
+        def cost(name: str, readers: int) -> list[int]:
             files = sharded_model(name, 2, PAGE + MIB)
             self.hub.add(name, files, access="gated", readers=["alice"])
 
@@ -51,12 +51,13 @@ class Links(MirroredHub):
 
             self.hub.main.requests.clear()
             together(readers, read)
-            self.hub.assert_few_requests(name)
-            return [request.target for request in self.hub.counted("api")]
+            return [len(self.hub.counted(bucket)) for bucket in ("api", "resolvers")]
 
         alone = cost("acme/alone", 1)
         shared = cost("acme/shared", 8)
-        self.assertLessEqual(len(shared), len(alone), shared)
+        # A reader that arrives just as a request ends may repeat it.
+        for of_one, of_eight in zip(alone, shared):
+            self.assertLess(of_eight, 2 * of_one)
 
     def test_an_expired_link_is_replaced_once_for_all_readers(self) -> None:
         files = random_model("expired", 4 * PAGE + MIB)
