@@ -5,10 +5,8 @@
 //! reply     Reply header | one status byte for each request whose ID is not NO_REPLY_ID
 //! ```
 //!
-//! The node executes the requests in order, and each has its own result. Only a node that has said so in its
-//! [`Hello`](crate::handshake::Hello) gets a batch.
-
-use std::iter;
+//! The node executes the requests in order, and each has its own result. Only a leader of release 0.4.0 sends
+//! batches, to a node that accepts them in its [`Hello`](crate::handshake::Hello).
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -17,10 +15,6 @@ use crate::{
     footprint::SHARED_PAGES_MAX,
     frame::{FrameError, HEADER_LEN, NO_REPLY_ID},
 };
-
-/// The most bytes of a batch that is sent: about 50 values of 1 KiB, or 400 commits. For a longer payload, a node would
-/// give up one of the buffers that it keeps for units.
-pub const MAX_BYTES: usize = 60 << 10;
 
 /// Returns whether a request may be in a batch: its reply is only a status, and a node keeps no reference to its
 /// payload, which would keep the whole batch in memory.
@@ -35,18 +29,13 @@ pub fn can_hold(header: &Header) -> bool {
     kinds.contains(&header.kind) && u64::from(header.length) <= SHARED_PAGES_MAX
 }
 
-/// Returns the bytes that `frame` takes in a batch.
-pub fn packed_len(frame: &Frame) -> usize {
-    HEADER_LEN + frame.payload.len()
-}
-
-/// Returns the batch of `frames`, without an ID.
+/// Returns the batch of `frames`, without an ID, as such a leader sends it.
 ///
 /// # Panics
 ///
 /// If they do not fit in a frame.
 pub fn pack(frames: &[Frame]) -> Frame {
-    let mut payload = BytesMut::with_capacity(frames.iter().map(packed_len).sum());
+    let mut payload = BytesMut::new();
     for frame in frames {
         payload.put_slice(&frame.header.encode());
         payload.put_slice(&frame.payload);
@@ -81,19 +70,6 @@ pub fn answer(
     }
     let bytes = Bytes::from(statuses);
     Ok(Reply::Done { bytes, checksum: 0 }.into_frame(batch.header.id))
-}
-
-/// Returns the reply to each request of a batch. It never ends: whatever `reply` lacks is [`Reply::Unreachable`].
-pub fn replies(reply: Reply) -> impl Iterator<Item = Reply> {
-    let (statuses, rest) = match reply {
-        Reply::Done { bytes, .. } => (bytes, Reply::Unreachable),
-        failure => (Bytes::new(), failure),
-    };
-    let decode = |status: u8| match status {
-        0 => Reply::DONE,
-        _ => Reply::of_status(status.into()).unwrap_or(Reply::Unreachable),
-    };
-    statuses.into_iter().map(decode).chain(iter::repeat(rest))
 }
 
 #[cfg(test)]
@@ -136,9 +112,8 @@ mod tests {
             let reply = answer(pack(&frames), |request| result(executed.push_mut(request))).unwrap();
             prop_assert!(executed.iter().eq(sent.iter().map(|(_, request)| request)));
             let answered = sent.iter().filter(|(id, _)| *id != NO_REPLY_ID).map(|(_, request)| result(request));
-            let expected = Vec::from_iter(answered.chain([Reply::Unreachable]));
-            let received = replies(Reply::from_frame(reply).unwrap()).take(expected.len());
-            prop_assert_eq!(Vec::from_iter(received), expected);
+            let statuses = Vec::from_iter(answered.map(|reply| reply.status() as u8));
+            prop_assert_eq!(reply.payload, statuses);
         }
 
         #[test]
@@ -160,14 +135,5 @@ mod tests {
             let answered = answer(pack(&[frame]), |request| panic!("executed {request:?}"));
             assert_eq!(answered, Err(FrameError::Malformed(Kind::Batch)));
         }
-    }
-
-    #[test]
-    fn failure_of_a_batch_is_that_of_each_request() {
-        assert!(
-            replies(Reply::Late)
-                .take(3)
-                .all(|reply| reply == Reply::Late)
-        );
     }
 }

@@ -273,7 +273,7 @@ macro_rules! statuses {
                 }
             }
 
-            pub(crate) fn of_status(status: u16) -> Option<Self> {
+            fn of_status(status: u16) -> Option<Self> {
                 match status {
                     $($status => Some(Self::$reply),)*
                     _ => None,

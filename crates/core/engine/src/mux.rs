@@ -8,7 +8,6 @@
 //! delays only its own callers.
 
 mod driver;
-mod open_batch;
 mod overlap;
 mod round;
 mod slots;
@@ -97,12 +96,6 @@ impl Mux {
             member,
             credit: Arc::new(Semaphore::new(MEMBER_CREDIT)),
         }
-    }
-
-    /// Lets the small requests of [`ask_at_once`] and [`Self::piggyback`] share frames. The peer must be one node that
-    /// accepts [batches](infinicache_wire::batch). A unit may then overtake a request of [`ask_at_once`].
-    pub fn enable_batches(&self) {
-        self.shared().slots().has_batches = true;
     }
 
     /// Waits until the connection is closed.

@@ -204,9 +204,6 @@ impl Admission {
             kind,
             welcome,
         } = admitted;
-        if hello.batches {
-            mux.enable_batches();
-        }
         member.set_link(mux.link(member.id));
         self.members.insert(member);
         let node = self.nodes.at(member.node);

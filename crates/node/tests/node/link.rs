@@ -44,11 +44,9 @@ async fn batch_runs_in_order_and_has_one_reply() {
     link.send_frame(frame).await;
     let (id, reply) = link.reply().await;
     assert_eq!(id, 77);
-    assert!(
-        batch::replies(reply)
-            .take(3)
-            .eq([Reply::DONE, Reply::Incomplete, Reply::DONE])
-    );
+    let statuses = [Reply::DONE, Reply::Incomplete, Reply::DONE]
+        .map(|reply| reply.into_frame(1).header.status as u8);
+    assert!(matches!(reply, Reply::Done { bytes, .. } if bytes == statuses[..]));
     assert_eq!(link.report().await.chunks, 1);
 }
 

@@ -10,14 +10,10 @@ use std::{
 };
 
 use infinicache_host::hash::IdMap;
-use infinicache_wire::{Frame, Kind, Outbox, Reply, batch, frame::NO_REPLY_ID};
+use infinicache_wire::{Frame, Kind, Outbox, Reply, frame::NO_REPLY_ID};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::{
-    open_batch::{Callers, OpenBatch},
-    overlap::Overlap,
-    round::Place,
-};
+use super::{overlap::Overlap, round::Place};
 
 /// The maximum frames per write. Also the number of queued frames kept after cancellation.
 pub(super) const BATCH: usize = 64;
@@ -29,7 +25,7 @@ const MAX_POSTED: usize = 1024;
 pub(super) struct Slots {
     slots: IdMap<u32, Slot>,
     /// The requests whose replies go to rounds, by ID.
-    rounds: IdMap<u32, Callers>,
+    rounds: IdMap<u32, RoundSlot>,
     last: u32,
     /// The ID of the last request that transfers a unit.
     last_unit: u32,
@@ -39,10 +35,6 @@ pub(super) struct Slots {
     /// The number of requests without a reply.
     waiting: usize,
     queue: VecDeque<Frame>,
-    /// It follows the queue.
-    batch: OpenBatch,
-    /// True if the peer accepts batches.
-    pub(super) has_batches: bool,
     /// The number of frames that have left the queue, and of those that the socket has taken.
     taken: u64,
     written: u64,
@@ -79,6 +71,14 @@ enum Slot {
     Answered(Reply),
 }
 
+/// A request whose reply goes to a round.
+#[derive(Debug)]
+struct RoundSlot {
+    made: Instant,
+    deadline: Instant,
+    place: Place,
+}
+
 impl Slot {
     fn deadline(&self) -> Option<Instant> {
         match self {
@@ -105,9 +105,6 @@ impl Slots {
         if self.is_closed {
             return NO_REPLY_ID;
         }
-        if !self.batch.may_follow(frame.header.kind) {
-            self.close_batch();
-        }
         let want = match frame.header.kind {
             Kind::Get => frame.header.want,
             _ => 0,
@@ -128,49 +125,20 @@ impl Slots {
         self.last
     }
 
-    /// Queues a request whose reply goes to `place`, in a batch if possible.
+    /// Queues a request whose reply goes to `place`.
     pub(super) fn ask(&mut self, frame: Frame, place: Place, made: Instant, deadline: Instant) {
         if self.is_closed {
             return;
         }
-        if self.make_room_in_batch(&frame, Some(deadline)) {
-            self.batch.ask(frame, place, made, deadline);
-        } else {
-            self.queue_request(frame);
-            self.rounds
-                .insert(self.last, Callers::one(place, made, deadline));
-        }
+        self.queue_request(frame);
+        let slot = RoundSlot {
+            made,
+            deadline,
+            place,
+        };
+        self.rounds.insert(self.last, slot);
         self.set_alarm_by(deadline);
         self.flush();
-    }
-
-    /// Returns whether `frame` can be in a batch. Closes the open one unless `frame` can join it.
-    fn make_room_in_batch(&mut self, frame: &Frame, deadline: Option<Instant>) -> bool {
-        let can_join = self.has_batches && batch::can_hold(&frame.header);
-        if !can_join || !self.batch.has_room(frame, deadline) {
-            self.close_batch();
-        }
-        can_join
-    }
-
-    /// Moves the open batch to the queue. It gets its ID only now, so that IDs are in the order of sending.
-    fn close_batch(&mut self) {
-        if self.batch.is_empty() {
-            return;
-        }
-        let mut batch = mem::take(&mut self.batch);
-        let (frames, callers) = batch.close();
-        for frame in frames {
-            if frame.header.id == NO_REPLY_ID && frame.header.kind != Kind::Batch {
-                self.queue_unanswered(frame);
-            } else {
-                self.queue_request(frame);
-            }
-        }
-        self.rounds
-            .extend(callers.map(|callers| (self.last, callers)));
-        // For its capacity.
-        self.batch = batch;
     }
 
     /// Queues `frame` with a new ID, which becomes `last`.
@@ -181,7 +149,7 @@ impl Slots {
         }
         if matches!(
             frame.header.kind,
-            Kind::Put | Kind::Get | Kind::Store | Kind::Batch
+            Kind::Put | Kind::Get | Kind::Store
         ) {
             self.overlap.record(self.is_pending(self.last_unit));
             self.last_unit = self.last;
@@ -207,7 +175,6 @@ impl Slots {
     pub(super) fn post(&mut self, frame: Frame) -> bool {
         let has_room = !self.is_closed && self.posted < MAX_POSTED;
         if has_room {
-            self.close_batch();
             self.queue_unanswered(frame);
             self.flush();
         }
@@ -217,15 +184,9 @@ impl Slots {
     /// Queues a frame to be sent with the next one, or on its own at `latest`. A reply to any later
     /// request confirms it.
     pub(super) fn piggyback(&mut self, frame: Frame, latest: Instant) {
-        // First, because a batch that is closed here must not confirm the frame.
-        let can_join = self.make_room_in_batch(&frame, None);
         self.unconfirmed.push_back((self.last, frame.clone()));
         if !self.is_closed {
-            if can_join {
-                self.batch.piggyback(frame);
-            } else {
-                self.queue_unanswered(frame);
-            }
+            self.queue_unanswered(frame);
             self.due_at = Some(self.due_at.map_or(latest, |before| before.min(latest)));
             self.set_alarm_by(latest);
         }
@@ -251,7 +212,6 @@ impl Slots {
 
     /// Moves the next batch of frames to `outbox`.
     pub(super) fn fill(&mut self, outbox: &mut Outbox) {
-        self.close_batch();
         let count = self.queue.len().min(BATCH);
         self.taken += count as u64;
         for frame in self.queue.drain(..count) {
@@ -294,10 +254,9 @@ impl Slots {
         let made = if let Some(slot) = self.slots.get_mut(&id) {
             slot.answer(reply)
         } else {
-            self.rounds.remove(&id).map(|callers| {
-                let made = callers.made;
-                callers.answer(reply);
-                made
+            self.rounds.remove(&id).map(|slot| {
+                slot.place.answer(reply);
+                slot.made
             })
         };
         let Some(made) = made else { return };
@@ -341,14 +300,9 @@ impl Slots {
 
     /// Handles the alarm: expires overdue requests and computes the next alarm.
     pub(super) fn tick(&mut self, now: Instant) {
-        self.close_batch();
-        for (id, callers) in
-            Vec::from_iter(self.rounds.extract_if(|_, callers| callers.deadline <= now))
-        {
-            if callers.may_be_dropped {
-                self.dequeue(id);
-            }
-            callers.answer(Reply::Late);
+        for (id, slot) in Vec::from_iter(self.rounds.extract_if(|_, slot| slot.deadline <= now)) {
+            self.dequeue(id);
+            slot.place.answer(Reply::Late);
             self.waiting -= 1;
         }
         for slot in self.slots.values_mut() {
@@ -362,7 +316,7 @@ impl Slots {
             .slots
             .values()
             .filter_map(Slot::deadline)
-            .chain(self.rounds.values().map(|callers| callers.deadline))
+            .chain(self.rounds.values().map(|slot| slot.deadline))
             .chain(self.due_at)
             .min();
     }
@@ -376,7 +330,6 @@ impl Slots {
         self.queue.clear();
         // Their places become `Unreachable`.
         self.rounds.clear();
-        self.batch = OpenBatch::default();
         self.wake_driver();
     }
 

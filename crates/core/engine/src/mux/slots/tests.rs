@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use infinicache_wire::{ChunkId, MemberId, Request, WriteId};
+use infinicache_wire::{MemberId, Request};
 
 use super::*;
 use crate::mux::round::Round;
@@ -107,132 +107,44 @@ fn wrapping_ids_skip_those_in_use() {
     assert_eq!(begin(&mut slots, now), 2);
 }
 
-fn with_batches() -> Slots {
-    Slots {
-        has_batches: true,
-        ..Slots::default()
-    }
-}
-
-/// Returns a frame of `kind` that its `unit` tells from others.
-fn numbered(kind: Kind, unit: u32) -> Frame {
-    let chunk = ChunkId {
-        write: WriteId {
-            epoch: 1,
-            sequence: 1,
-        },
-        index: 0,
-    };
-    let finish = Request::Finish {
-        chunk,
-        units: unit,
-        label: vec![0; 1_000].into(),
-    };
-    let mut frame = finish.into_frame(NO_REPLY_ID, MemberId(1));
-    frame.header.kind = kind;
-    frame
-}
-
-/// Asks for a commit, and returns the future of its reply.
-fn ask(slots: &mut Slots, unit: u32, at: Instant) -> impl Future<Output = Reply> + use<> {
+/// Asks for a round of one request, and returns the future of its reply.
+fn ask(slots: &mut Slots, at: Instant) -> impl Future<Output = Reply> + use<> {
     let (round, mut places) = Round::new(1);
-    slots.ask(numbered(Kind::Finish, unit), places.next().unwrap(), at, at);
+    slots.ask(frame(), places.next().unwrap(), at, at);
     async move { round.replies().await.remove(0) }
 }
 
-fn queued(slots: &mut Slots) -> Vec<Kind> {
-    slots.close_batch();
-    slots.queue.iter().map(|frame| frame.header.kind).collect()
-}
-
 #[test]
-fn requests_share_a_frame_and_get_their_own_replies() {
-    let (mut slots, now) = (with_batches(), Instant::now());
-    let first = ask(&mut slots, 1, now + Duration::from_millis(1));
-    slots.piggyback(numbered(Kind::Free, 0), now);
-    let second = ask(&mut slots, 2, now);
-    assert_eq!(queued(&mut slots), [Kind::Batch]);
-    let execute = |request| match request {
-        Request::Finish { units: 2, .. } => Reply::Full,
-        _ => Reply::DONE,
-    };
-    let reply = batch::answer(slots.queue[0].clone(), execute).unwrap();
-    slots.on_reply(reply.header.id, Reply::from_frame(reply).unwrap());
-    assert_eq!(first.now_or_never(), Some(Reply::DONE));
-    assert_eq!(second.now_or_never(), Some(Reply::Full));
+fn reply_reaches_its_round_and_confirms_earlier_frames() {
+    let (mut slots, now) = (Slots::default(), Instant::now());
+    slots.piggyback(frame(), now);
+    let asked = ask(&mut slots, now);
+    slots.on_reply(slots.last, Reply::Full);
+    assert_eq!(asked.now_or_never(), Some(Reply::Full));
     assert_eq!((slots.vouched, slots.waiting), (Some(now), 0));
     assert!(slots.unconfirmed.is_empty());
 }
 
 #[test]
-fn lone_request_and_older_node_get_plain_frames() {
-    let (mut slots, now) = (with_batches(), Instant::now());
-    slots.piggyback(numbered(Kind::Free, 0), now);
-    drop(ask(&mut slots, 1, now));
-    assert_eq!(queued(&mut slots), [Kind::Free, Kind::Finish]);
-    let mut older = Slots::default();
-    drop([1, 2].map(|unit| ask(&mut older, unit, now)));
-    assert_eq!(queued(&mut older), [Kind::Finish, Kind::Finish]);
-}
-
-#[test]
-fn only_a_unit_overtakes_a_batch_and_never_a_piggybacked_frame() {
-    for (kind, has_piggybacked, expected) in [
-        (Kind::Put, false, [Kind::Put, Kind::Batch]),
-        (Kind::Put, true, [Kind::Batch, Kind::Put]),
-        (Kind::Free, false, [Kind::Batch, Kind::Free]),
-    ] {
-        let (mut slots, now) = (with_batches(), Instant::now());
-        drop([1, 2].map(|unit| ask(&mut slots, unit, now)));
-        if has_piggybacked {
-            slots.piggyback(numbered(Kind::Free, 0), now);
-        }
-        slots.begin(numbered(kind, 3), now, now);
-        assert_eq!(queued(&mut slots), expected);
-    }
-}
-
-#[test]
-fn full_batch_does_not_confirm_the_frame_that_closed_it() {
-    let (mut slots, now) = (with_batches(), Instant::now());
-    while slots.batch.has_room(&numbered(Kind::Free, 0), None) {
-        drop(ask(&mut slots, 1, now));
-    }
-    slots.piggyback(numbered(Kind::Free, 0), now);
-    assert_eq!(queued(&mut slots), [Kind::Batch, Kind::Free]);
-    slots.on_reply(slots.queue[0].header.id, Reply::DONE);
-    assert_eq!(slots.unconfirmed.len(), 1);
-}
-
-#[test]
-fn late_batch_stays_queued_only_for_its_piggybacked_frames() {
-    let (mut slots, now) = (with_batches(), Instant::now());
-    for round in 0..2 * BATCH {
-        let asked = [1, 2].map(|unit| ask(&mut slots, unit, now));
-        if round == BATCH + 1 {
-            slots.piggyback(numbered(Kind::Free, 0), now);
-        }
+fn late_rounds_leave_at_most_one_batch() {
+    let (mut slots, now) = (Slots::default(), Instant::now());
+    for _ in 0..2 * BATCH {
+        let asked = ask(&mut slots, now);
         slots.tick(now);
-        assert_eq!(
-            asked.map(FutureExt::now_or_never),
-            [Some(Reply::Late), Some(Reply::Late)]
-        );
+        assert_eq!(asked.now_or_never(), Some(Reply::Late));
     }
     assert_eq!(
         (slots.queue.len(), slots.rounds.len(), slots.waiting),
-        (BATCH + 1, 0, 0)
+        (BATCH, 0, 0)
     );
 }
 
 #[test]
-fn closing_fails_queued_and_open_batches() {
-    let (mut slots, now) = (with_batches(), Instant::now());
-    let queued = ask(&mut slots, 1, now);
-    // Its deadline is too far from the first one's.
-    let open = ask(&mut slots, 2, now + Duration::from_secs(1));
-    assert_eq!(slots.queue.len(), 1);
+fn closing_fails_earlier_and_later_rounds() {
+    let (mut slots, now) = (Slots::default(), Instant::now());
+    let earlier = ask(&mut slots, now);
     slots.close();
-    for asked in [queued, open, ask(&mut slots, 3, now)] {
+    for asked in [earlier, ask(&mut slots, now)] {
         assert_eq!(asked.now_or_never(), Some(Reply::Unreachable));
     }
 }
