@@ -12,7 +12,7 @@
 //! IC.REPLACE write index [DIRECT]                 -> Placed        when a chunk's member failed
 //! IC.COMMIT write size [TICKET secret key] [NEXT] [REPLACES version] [ATTRIBUTES bytes] [option ...]
 //!                                                 -> CommitReply   the options of SET, except GET
-//! IC.TICKET key size                              -> Ticket, or nil if the key exists or is unsuitable
+//! IC.TICKET key size                              -> nil           deprecated
 //! IC.COMPOSE key sources [option ...]             -> ComposeReply  see the module `compose`
 //! IC.ABORT write                                  -> OK
 //! IC.LOCATE key [DIRECT] [PEEK] [RANGE start end [DB number]] [LEASE holder]

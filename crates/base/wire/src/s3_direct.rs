@@ -21,9 +21,6 @@
 //! `"commit"`. The gateway runs `IC.OPEN`, `IC.RESERVE` and `IC.COMMIT` for the client, and aborts the
 //! write if the request ends in any other way.
 //!
-//! With the header [`WANTS_TICKET`], `Stored` may follow a [ticket](crate::ticket). To use that, the client
-//! sends its units and then PutObject with [`TICKET_PARAMETER`] and no body. There is no `Opened`.
-//!
 //! While a write waits, the gateway sends a space every 5 s. An error then arrives as
 //! [`WriteReply::Failed`], because the status has been sent. A gateway that needs the bytes replies
 //! 501, and so does an older one. The client then sends an ordinary request.
@@ -33,16 +30,14 @@ use std::io;
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::{control::Opened, ticket::Ticket};
+use crate::control::Opened;
 
 /// The query parameter that asks for a direct transfer. Its value is the size of a write, or 1.
 pub const PARAMETER: &str = "ic-direct";
 
-/// The query parameter with the [ID](crate::ticket::TicketId) of a write's ticket. Older gateways refuse it.
+/// The query parameter with which release 0.4.0 presents a [ticket](crate::ticket::TicketId) from a gateway of that
+/// release. The reply is 501.
 pub const TICKET_PARAMETER: &str = "ic-ticket";
-
-/// The header of a direct write whose client can use a ticket.
-pub const WANTS_TICKET: &str = "x-infinicache-wants-ticket";
 
 /// The header of a response that has extents instead of bytes. Its value is the object's size.
 pub const LOCATED: &str = "x-infinicache-located";
@@ -92,8 +87,6 @@ pub enum WriteReply {
     Opened(Opened),
     /// This many bytes are reserved in total.
     Reserved(u64),
-    /// The ticket for the next write.
-    Ticket(Ticket),
     /// The object or part is stored, and has this ETag.
     Stored(String),
     /// The request has failed.

@@ -12,17 +12,14 @@
 //!
 //! A ticket has the ID, members and tokens of a write, but no key, and reserves nothing. The commit opens
 //! that write under the rules of `IC.OPEN`. If those would now give the value another code, or a member
-//! is unfit, the reply is `NOWRITE`, and the client sends the value again in the ordinary way.
+//! is unfit or nearly full, the reply is `NOWRITE`, and the client sends the value again in the ordinary way.
 //!
 //! An overwrite takes as few round trips only on the members of the old value, where the new chunks cover the old
 //! ones. So it brings no ticket, unless it was on those members and the old value was younger than a ticket's
 //! [`LIFETIME`]. That key will probably be overwritten again, and gets a ticket [in place](Ticket::is_in_place).
 //!
-//! In a [write-back](crate::write_back) bucket, the commit also reserves the room in the backlog. It replies
-//! `NOWRITE` instead of waiting for room, and also if a node is nearly full or lacks a unit.
-//!
-//! A front gets its tickets from `IC.TICKET`, and presents one as the [reference](crate::write_reference)
-//! in a `SET`. That needs no secret, because a front may refer to any write.
+//! Only `LeaderClient::put` in `infinicache-remote` uses tickets. Release 0.4.0 also requests them with
+//! `IC.TICKET`, for a backlog, and from a gateway, and gets none.
 
 use std::{fmt, ops::RangeInclusive, str::FromStr, time::Duration};
 
@@ -104,9 +101,6 @@ pub struct Committed {
     /// The next ticket, if the client has asked for one and the pool has settled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ticket: Option<Box<Ticket>>,
-    /// True if the write is in a backlog and may be [acknowledged](crate::write_back::BacklogRequest::Acknowledge).
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_safe: bool,
 }
 
 #[cfg(test)]
@@ -139,7 +133,6 @@ mod tests {
             let committed = Committed {
                 reply,
                 ticket: None,
-                is_safe: false,
             };
             assert_eq!(serde_json::to_string(&committed).unwrap(), plain);
             assert_eq!(

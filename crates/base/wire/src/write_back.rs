@@ -2,8 +2,7 @@
 //!
 //! A gateway [reserves room](BacklogRequest::Reserve), commits with the attribute [`UNFLUSHED`],
 //! and then asks whether it may [acknowledge](BacklogRequest::Acknowledge). The leader never makes
-//! these requests wait for an origin, so the gateway repeats them. The commit of a [ticket](crate::ticket) takes all
-//! three steps at once.
+//! these requests wait for an origin, so the gateway repeats them.
 
 use std::time::Duration;
 

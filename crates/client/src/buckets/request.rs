@@ -66,18 +66,6 @@ impl Request {
         Self { body, ..self }
     }
 
-    /// Returns the encoded name of the bucket, if the request has no parameters.
-    pub(super) fn bucket_of_plain(&self) -> Option<&str> {
-        self.path
-            .split('/')
-            .nth(1)
-            .filter(|_| self.query.is_empty())
-    }
-
-    pub(super) fn path(&self) -> &str {
-        &self.path
-    }
-
     pub(super) fn body_length(&self) -> u64 {
         self.body.iter().map(|it| it.len() as u64).sum()
     }

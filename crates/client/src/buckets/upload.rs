@@ -4,14 +4,11 @@ use std::{io, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use http::StatusCode;
 use infinicache_engine::{Pieces, Source};
 use infinicache_erasure::UNIT_MAX;
 use infinicache_host::{boxed, clock};
-use infinicache_remote::{NodeLinks, TicketClaim};
-use infinicache_wire::s3_direct::{
-    self, PARAMETER, TICKET_PARAMETER, WANTS_TICKET, WriteReply, WriteRequest,
-};
+use infinicache_remote::NodeLinks;
+use infinicache_wire::s3_direct::{self, PARAMETER, WriteReply, WriteRequest};
 use tokio::sync::mpsc;
 use tracing::debug;
 
@@ -36,34 +33,12 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) async fn store(gateways: &Gateways, request: Request) -> Result<String, Error> {
     let mut retry = gateways.retry();
     let size = request.body_length();
-    let bucket = request
-        .bucket_of_plain()
-        .filter(|_| size > MAX_INLINE_BYTES);
-    let mut claim = gateways
-        .usable_nodes()
-        .zip(bucket)
-        .and_then(|(nodes, bucket)| nodes.claim_ticket(bucket, request.path().as_bytes(), size));
-    if let Some(ticketed) = claim.take_if(|claim| claim.ticket().is_some()) {
-        let connection = gateways.connect(&mut retry).await?;
-        match Box::pin(store_with_ticket(connection, gateways, &request, ticketed)).await {
-            Ok(Some(etag)) => return Ok(etag),
-            Ok(None) => {}
-            Err(error) => retry.after(retry::of_change(error)).await?,
-        }
-    }
     while let Some(nodes) = gateways.usable_nodes()
         && size > MAX_INLINE_BYTES
     {
         let connection = gateways.connect(&mut retry).await?;
-        match Box::pin(DirectWrite::send(
-            connection,
-            nodes,
-            &request,
-            claim.is_some(),
-        ))
-        .await
-        {
-            Ok(write) => match write.commit(claim.as_ref()).await {
+        match Box::pin(DirectWrite::send(connection, nodes, &request)).await {
+            Ok(write) => match write.commit().await {
                 Ok(etag) => return Ok(etag),
                 Err(error) => retry.after(retry::of_change(error)).await?,
             },
@@ -78,69 +53,6 @@ pub(super) async fn store(gateways: &Gateways, request: Request) -> Result<Strin
     }
     let etag = gateways.change_with(&request, retry).await?.etag;
     etag.ok_or_else(|| Error::invalid_response("the ETag is missing"))
-}
-
-/// Sends the units for the ticket of `claim`, and then asks for the commit. Returns the ETag, or `None` if the
-/// ticket has had no effect.
-async fn store_with_ticket(
-    connection: Checkout<'_>,
-    gateways: &Gateways,
-    request: &Request,
-    claim: TicketClaim,
-) -> Result<Option<String>, Error> {
-    let Some((nodes, ticket)) = gateways.nodes.as_ref().zip(claim.ticket()) else {
-        return Ok(None);
-    };
-    let size = request.body_length();
-    let mut source = Pieces::default();
-    source.extend(request.body.iter().cloned());
-    let commit = request
-        .clone()
-        .body(Vec::new())
-        .parameter(PARAMETER, size)
-        .parameter(TICKET_PARAMETER, ticket.id());
-    let committing = async {
-        let response = connection.send(&commit).await?;
-        if response.status == StatusCode::NOT_IMPLEMENTED {
-            return Ok(None);
-        }
-        stored(&mut response.check().await?, Some(&claim)).await
-    };
-    let result = nodes
-        .write_ahead(ticket, size, &mut source, committing)
-        .await
-        .unwrap_or(Ok(None));
-    // That is no fault of the ticket.
-    if result
-        .as_ref()
-        .is_err_and(|error| error.kind() == ErrorKind::PreconditionFailed)
-    {
-        claim.settle(None);
-    }
-    result
-}
-
-/// Reads the messages that end a write, and returns its ETag. Returns `None` if the gateway needs the bytes.
-async fn stored(
-    response: &mut Response,
-    claim: Option<&TicketClaim>,
-) -> Result<Option<String>, Error> {
-    let mut reply = response.message().await?;
-    let mut next = None;
-    if let WriteReply::Ticket(ticket) = reply {
-        next = Some(ticket);
-        reply = response.message().await?;
-    }
-    match reply {
-        WriteReply::Stored(etag) => {
-            claim.inspect(|claim| claim.settle(next));
-            // This only makes the connection reusable.
-            let _ = response.rest().await;
-            Ok(Some(etag))
-        }
-        WriteReply::Failed { status, .. } if status == StatusCode::NOT_IMPLEMENTED => Ok(None),
-        other => Err(failure(other)),
-    }
 }
 
 /// Returns whether the gateway would refuse the bytes too.
@@ -168,13 +80,9 @@ impl DirectWrite {
         connection: Checkout<'_>,
         nodes: &NodeLinks,
         request: &Request,
-        wants_ticket: bool,
     ) -> Result<Self, Error> {
         let size = request.body_length();
-        let mut request = request.clone().parameter(PARAMETER, size);
-        if wants_ticket {
-            request = request.header(WANTS_TICKET, "1");
-        }
+        let request = request.clone().parameter(PARAMETER, size);
         let (requests, receiver) = mpsc::channel(1);
         // Only a commit completes the body, or a server that ignores the parameter would store it.
         let body = stream::unfold(Some(receiver), async |receiver| {
@@ -214,11 +122,15 @@ impl DirectWrite {
         }
     }
 
-    async fn commit(mut self, claim: Option<&TicketClaim>) -> Result<String, Error> {
-        // If the connection has ended, the response has the reason.
-        let _ = self.requests.try_send(WriteRequest::Commit);
-        let etag = stored(&mut self.response, claim).await?;
-        etag.ok_or_else(|| Error::invalid_response("the commit is not supported"))
+    async fn commit(mut self) -> Result<String, Error> {
+        match self.exchange(WriteRequest::Commit).await? {
+            WriteReply::Stored(etag) => {
+                // This only makes the connection reusable.
+                let _ = self.response.rest().await;
+                Ok(etag)
+            }
+            other => Err(failure(other)),
+        }
     }
 
     async fn exchange(&mut self, request: WriteRequest) -> Result<WriteReply, Error> {

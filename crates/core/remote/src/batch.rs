@@ -81,7 +81,7 @@ struct State {
 impl State {
     /// Returns whether no more operations are expected to join a pipeline.
     fn is_gathered(&self, id: PipelineId) -> bool {
-        if is_for_commits(id) {
+        if id.step == Step::Commit {
             self.committing >= self.running
         } else {
             self.waiting >= self.running
@@ -89,7 +89,7 @@ impl State {
     }
 }
 
-/// The requests for one [`Control`] with one retry policy.
+/// The requests for one [`Control`] in one step.
 struct Pipeline {
     id: PipelineId,
     requests: Vec<Vec<Bytes>>,
@@ -97,10 +97,29 @@ struct Pipeline {
     callers: Vec<(usize, oneshot::Sender<Replies>)>,
 }
 
-type PipelineId = (usize, Repeat);
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct PipelineId {
+    /// The address of the [`Control`].
+    control: usize,
+    step: Step,
+}
 
-fn is_for_commits((_, repeat): PipelineId) -> bool {
-    repeat == Repeat::Never
+/// The kind of the requests in a pipeline.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// Lookups and opens, which may be sent again.
+    Prepare,
+    /// Commits, which are sent at most once, and together with all others of their batch.
+    Commit,
+}
+
+impl Step {
+    fn repeat(self) -> Repeat {
+        match self {
+            Self::Prepare => Repeat::Harmless,
+            Self::Commit => Repeat::Never,
+        }
+    }
 }
 
 impl Batch {
@@ -128,7 +147,7 @@ impl Batch {
         let (sender, replies) = oneshot::channel();
         let is_first = self.change(|state| {
             state.waiting += 1;
-            state.committing += usize::from(is_for_commits(id));
+            state.committing += usize::from(id.step == Step::Commit);
             let caller = (requests.len(), sender);
             let Some(pipeline) = state.unsent.iter_mut().find(|pipeline| pipeline.id == id) else {
                 state.unsent.push(Pipeline {
@@ -175,7 +194,10 @@ impl Duty<'_> {
     async fn send(mut self, control: &Control) {
         clock::within(LINGER, self.batch.until_gathered(self.id)).await;
         let requests = self.close();
-        let mut replies = control.pipeline(self.id.1, &requests).await.into_iter();
+        let mut replies = control
+            .pipeline(self.id.step.repeat(), &requests)
+            .await
+            .into_iter();
         for (count, caller) in self.release() {
             let _ = caller.send(replies.by_ref().take(count).collect());
         }
@@ -198,7 +220,7 @@ impl Duty<'_> {
         let callers = self.callers.as_mut().map(mem::take).unwrap_or_default();
         let mut state = self.batch.state.lock();
         state.waiting -= callers.len();
-        if is_for_commits(self.id) {
+        if self.id.step == Step::Commit {
             state.committing -= callers.len();
         }
         callers
@@ -213,21 +235,19 @@ impl Drop for Duty<'_> {
 
 impl Control {
     /// Like [`Self::pipeline`], but shares the round trip with the caller's batch, if it has one.
-    pub(crate) async fn pipeline_in_batch(
-        &self,
-        repeat: Repeat,
-        requests: Vec<Vec<Bytes>>,
-    ) -> Replies {
+    pub(crate) async fn pipeline_in_batch(&self, step: Step, requests: Vec<Vec<Bytes>>) -> Replies {
         match CURRENT.try_with(Arc::clone) {
-            Ok(batch) => self.share(&batch, repeat, requests).await,
-            Err(_) => self.pipeline(repeat, &requests).await,
+            Ok(batch) => self.share(&batch, step, requests).await,
+            // A batch of one has nobody to wait for.
+            Err(_) => self.pipeline(step.repeat(), &requests).await,
         }
     }
 
     #[boxed]
-    async fn share(&self, batch: &Batch, repeat: Repeat, requests: Vec<Vec<Bytes>>) -> Replies {
+    async fn share(&self, batch: &Batch, step: Step, requests: Vec<Vec<Bytes>>) -> Replies {
         let count = requests.len();
-        let (replies, duty) = batch.join((ptr::from_ref(self).addr(), repeat), requests);
+        let control = ptr::from_ref(self).addr();
+        let (replies, duty) = batch.join(PipelineId { control, step }, requests);
         if let Some(duty) = duty {
             duty.send(self).await;
         }

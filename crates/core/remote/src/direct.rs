@@ -10,7 +10,6 @@
 //! the members. A request that fails on the relay therefore waits for the direct connection.
 
 pub(crate) mod node_links;
-pub(crate) mod tickets;
 
 use std::{
     fmt,
@@ -41,7 +40,6 @@ use infinicache_wire::{
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
-use self::tickets::{TicketClaim, Tickets};
 use crate::{peer::Peer, relay::Relayed};
 
 /// The maximum token lifetime, regardless of what the proxy reports.
@@ -66,7 +64,6 @@ type PeerKey = (String, Option<String>);
 pub(crate) struct Direct {
     peers: Mutex<HashMap<PeerKey, Arc<Peer>>>,
     routes: Mutex<IdMap<(WriteId, Permission), KnownRoutes>>,
-    tickets: Arc<Tickets>,
     last_early_id: AtomicU64,
     /// How long requests wait for a new connection before they use the relay.
     head_start: Duration,
@@ -181,7 +178,6 @@ impl Direct {
         Arc::new(Self {
             peers: Mutex::default(),
             routes: Mutex::default(),
-            tickets: Arc::default(),
             last_early_id: AtomicU64::new(0),
             head_start,
             must_encrypt,
@@ -412,29 +408,8 @@ impl Direct {
         peer
     }
 
-    /// See [`Tickets::claim`].
-    pub(crate) fn claim_ticket(&self, bucket: &str, key: &[u8], size: u64) -> Option<TicketClaim> {
-        self.tickets
-            .claim(bucket, key, size, |opened| self.is_linked_to(opened))
-    }
-
-    /// Returns a claim that only requests a ticket.
-    pub(crate) fn claim_next_ticket(
-        &self,
-        bucket: &str,
-        key: &[u8],
-        size: u64,
-    ) -> Option<TicketClaim> {
-        self.tickets.claim(bucket, key, size, |_| false)
-    }
-
-    /// See [`Tickets::has`].
-    pub(crate) fn has_ticket(&self, bucket: &str, key: &[u8], size: u64) -> bool {
-        self.tickets.has(bucket, key, size)
-    }
-
-    /// Returns whether all members of a write have an open link. The relay takes no units for a ticket.
-    fn is_linked_to(&self, opened: &Opened) -> bool {
+    /// Returns whether all members of a write have an open link.
+    pub(crate) fn is_linked_to(&self, opened: &Opened) -> bool {
         let peers = self.peers.lock();
         opened.routes.len() == opened.members.len()
             && opened.routes.iter().all(|route| {

@@ -5,18 +5,15 @@ use std::{sync::Arc, time::Duration};
 use bytes::{Bytes, BytesMut};
 use infinicache_engine::{Error, Pool, Upload, hand_over};
 use infinicache_wire::{
-    WriteId,
-    control::{Capability, ControlCommand, Located},
+    control::{ControlCommand, Located},
     front, key_lease,
     pages::Wanted,
-    ticket::Ticket,
 };
 use redis_protocol::resp2::types::{BytesFrame, Resp2Frame};
 use tokio::time;
 
 use crate::{
     connection::{Connection, Halves, Owner},
-    direct::tickets::TicketClaim,
     error_reply::parse_error_reply,
     leader_client::{LeaderClient, located_value::LocatedValue},
 };
@@ -108,25 +105,6 @@ impl LeaderClient {
         if let Some(owner) = owner.filter(is_new) {
             sent.0.push(owner);
         }
-    }
-
-    /// Drops the routes of a write without aborting it.
-    pub fn forget_write(&self, write: WriteId) {
-        self.finish_sending(write);
-    }
-
-    /// Returns the claim for a forwarded value of `size` bytes, unless it should neither use nor request a ticket.
-    pub fn claim_front_ticket(&self, key: &[u8], size: u64) -> Option<TicketClaim> {
-        let direct = self.direct()?;
-        self.has(Capability::FrontTickets)
-            .then(|| direct.claim_ticket("", key, size))?
-    }
-
-    /// Requests a ticket for a value like that of `size` bytes for `key`. Any failure gives `None`.
-    pub async fn request_ticket(&self, key: Bytes, size: u64) -> Option<Ticket> {
-        let request = ControlCommand::Ticket { key, size };
-        let (ticket, _) = self.control().query_with_owner(&request).await.ok()??;
-        Some(ticket)
     }
 
     /// Locates the current value of a key in any database, for reading it page by page if necessary.

@@ -11,7 +11,7 @@ use crate::leader_client::LeaderClient;
 
 /// What a client knew when it started an upload or a commit.
 #[derive(Clone, Copy, Debug)]
-pub struct Checkpoint {
+pub(crate) struct Checkpoint {
     at: Instant,
     generation: u64,
     /// The highest version that the leader had reported, for any key.
@@ -20,7 +20,7 @@ pub struct Checkpoint {
 
 /// The outcome of a commit that got no reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Resolution {
+pub(crate) enum Resolution {
     /// The write is the key's current value, and has this version.
     Stored(Version),
     /// The write has not taken effect and never will, so the value may be sent again.
@@ -31,7 +31,7 @@ pub enum Resolution {
 
 impl LeaderClient {
     /// Returns a checkpoint for a step that is about to start.
-    pub fn checkpoint(&self) -> Checkpoint {
+    pub(crate) fn checkpoint(&self) -> Checkpoint {
         Checkpoint {
             at: clock::now(),
             generation: self.control().endpoint().generation(),
@@ -40,14 +40,14 @@ impl LeaderClient {
     }
 
     /// Waits for a leader, and returns whether it or the way to it has changed since `checkpoint`.
-    pub async fn has_failed_over(&self, checkpoint: Checkpoint) -> bool {
+    pub(crate) async fn has_failed_over(&self, checkpoint: Checkpoint) -> bool {
         let endpoint = self.control().endpoint();
         let is_changed = || endpoint.generation() != checkpoint.generation;
         is_changed() || endpoint.wait_for_leader(checkpoint.at, 0).await && is_changed()
     }
 
     /// Asks the next leader about `write`, whose commit was first sent after `checkpoint`.
-    pub async fn resolve_commit(
+    pub(crate) async fn resolve_commit(
         &self,
         key: &[u8],
         write: WriteId,

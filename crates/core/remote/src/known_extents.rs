@@ -19,7 +19,11 @@ const MAX_AGE: Duration = Duration::from_secs(60);
 pub(crate) const MAX_EXTENTS: usize = 128;
 
 /// A batch of extents, and the time of its arrival.
-type Batch = Arc<(ExtentBatch, Instant)>;
+#[derive(Clone, Debug)]
+struct Batch {
+    extents: Arc<ExtentBatch>,
+    arrived: Instant,
+}
 
 /// The latest batches of extents, newest first. Clones share them.
 #[derive(Clone, Debug, Default)]
@@ -34,7 +38,10 @@ impl KnownExtents {
 
     pub(crate) fn add(&self, batch: ExtentBatch) {
         let mut batches = self.0.lock();
-        batches.push_front(Arc::new((batch, clock::now())));
+        batches.push_front(Batch {
+            extents: Arc::new(batch),
+            arrived: clock::now(),
+        });
         trim(&mut batches);
     }
 
@@ -68,10 +75,14 @@ impl KnownExtents {
         take: impl FnOnce(&StoredExtent, Duration) -> T,
     ) -> Option<T> {
         let batches = self.0.lock();
-        let mut extents = batches
-            .iter()
-            .flat_map(|batch| batch.0.stored.iter().map(|it| (it, batch.1)));
-        let (extent, arrived) = extents.find(|it| it.0.range.contains(&offset))?;
+        let mut extents = batches.iter().flat_map(|batch| {
+            batch
+                .extents
+                .stored
+                .iter()
+                .map(|extent| (extent, batch.arrived))
+        });
+        let (extent, arrived) = extents.find(|(extent, _)| extent.range.contains(&offset))?;
         let age = clock::now().saturating_duration_since(arrived);
         (age < MAX_AGE).then(|| take(extent, age))
     }
@@ -90,7 +101,7 @@ impl KnownExtents {
     pub(crate) fn is_cached(&self, offset: u64) -> bool {
         let known = self.0.lock();
         let cached = |it: &ExtentBatch| Some(it.stored.first()?.range.start..it.cached_until);
-        let mut cached = known.iter().filter_map(|it| cached(&it.0));
+        let mut cached = known.iter().filter_map(|batch| cached(&batch.extents));
         cached.any(|it| it.contains(&offset))
     }
 }
@@ -98,8 +109,8 @@ impl KnownExtents {
 /// Drops the batches that are empty or exceed [`MAX_EXTENTS`].
 fn trim(batches: &mut VecDeque<Batch>) {
     let mut extents = 0;
-    batches.retain(|it| {
-        extents += it.0.stored.len();
-        !it.0.stored.is_empty() && extents <= MAX_EXTENTS
+    batches.retain(|batch| {
+        extents += batch.extents.stored.len();
+        !batch.extents.stored.is_empty() && extents <= MAX_EXTENTS
     });
 }

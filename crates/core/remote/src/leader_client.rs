@@ -5,6 +5,7 @@
 //! - `holder`: its key leases.
 //! - `locate` and `located_value`: locate values, and hold their routes and read leases.
 //! - `pool`: opens and commits writes, and implements [`Pool`](infinicache_engine::Pool).
+//! - `tickets`: the writes that the leader has placed in advance.
 
 mod capabilities;
 mod compose;
@@ -37,13 +38,16 @@ use parking_lot::Mutex;
 use tokio::{runtime::Handle, sync::Semaphore};
 use tracing::debug;
 
-use self::holder::Holder;
+use self::{
+    holder::Holder,
+    tickets::{TicketClaim, Tickets},
+};
 use crate::{
     address::{Address, Login},
     connection::Owner,
     connector::{Connector, DIAL_DEADLINE, MAX_BACKOFF},
     control::Control,
-    direct::{Direct, Registration, node_links::NodeLinks, tickets::TicketClaim},
+    direct::{Direct, Registration, node_links::NodeLinks},
     encryption::PeerEncryption,
     endpoint::Endpoint,
     lease_table::{LeaseScope, LeasedKey},
@@ -113,7 +117,10 @@ impl Default for ProxyOptions {
 
 /// A client of a cache's leader and its pool. Clones share their connections.
 #[derive(Clone, Debug)]
-pub struct LeaderClient(Arc<Inner>, Scope);
+pub struct LeaderClient {
+    shared: Arc<Shared>,
+    scope: Scope,
+}
 
 /// The database and the multipart upload to which a client's requests apply.
 #[derive(Clone, Debug, Default)]
@@ -123,14 +130,15 @@ struct Scope {
     part_of: Option<Arc<[u8]>>,
     /// True if an opened write keeps its routes, so that they can be passed on.
     keeps_routes: bool,
-    /// The part of tickets in this client's only write.
-    tickets: Option<Arc<TicketClaim>>,
+    /// The claim of this client's only write, which may have a ticket and requests the next.
+    claim: Option<Arc<TicketClaim>>,
     /// That write, if the leader has already opened it.
     opened: Option<Arc<Opened>>,
 }
 
+/// The state that all clones of a client share.
 #[derive(Debug)]
-struct Inner {
+struct Shared {
     address: String,
     /// The database of the address.
     selected: DatabaseState,
@@ -148,6 +156,7 @@ struct Inner {
     seed: AtomicU64,
     messages: Arc<Semaphore>,
     writes: Mutex<HashMap<WriteId, OpenWrite>>,
+    tickets: Arc<Tickets>,
     /// False once the leader has refused to return a small value itself.
     may_fetch_values: AtomicBool,
     /// The last generation whose leader was too old to describe values by their records.
@@ -244,7 +253,7 @@ impl LeaderClient {
             .as_ref()
             .map_or(Duration::ZERO, |_| DIRECT_HEAD_START);
         let must_encrypt = at.is_tls() || options.encryption.mode.is_required();
-        let inner = Inner {
+        let shared = Shared {
             address,
             selected: database(None),
             hidden: HiddenDatabase::ALL.map(|it| database(Some(it))),
@@ -262,12 +271,16 @@ impl LeaderClient {
             seed: AtomicU64::new(random::u64().unwrap_or(0)),
             messages: Arc::new(Semaphore::new(MAX_NOTIFICATIONS)),
             writes: Mutex::default(),
+            tickets: Arc::default(),
             may_fetch_values: AtomicBool::new(true),
             without_pages: AtomicU64::new(u64::MAX),
             latest: Mutex::default(),
             runtime: Handle::current(),
         };
-        Self(Arc::new(inner), Scope::default())
+        Self {
+            shared: Arc::new(shared),
+            scope: Scope::default(),
+        }
     }
 
     /// Returns a client whose keys are in `database`. It shares its failover, budget, hot cache and
@@ -280,19 +293,22 @@ impl LeaderClient {
             hidden: Some(database),
             ..Scope::default()
         };
-        Self(self.0.clone(), scope)
+        Self {
+            shared: self.shared.clone(),
+            scope,
+        }
     }
 
     fn database(&self) -> &DatabaseState {
-        match self.1.hidden {
-            Some(hidden) => &self.0.hidden[hidden as usize],
-            None => &self.0.selected,
+        match self.scope.hidden {
+            Some(hidden) => &self.shared.hidden[hidden as usize],
+            None => &self.shared.selected,
         }
     }
 
     /// Returns the configured address as `host:port`.
     pub fn address(&self) -> &str {
-        &self.0.address
+        &self.shared.address
     }
 
     /// Returns the connection pool for sending commands.
@@ -302,39 +318,39 @@ impl LeaderClient {
 
     /// Returns the direct links, unless they are disabled or the pool offers none that may be used.
     pub(crate) fn direct(&self) -> Option<&Arc<Direct>> {
-        self.0.direct.as_ref().filter(|it| it.wants_routes())
+        self.shared.direct.as_ref().filter(|it| it.wants_routes())
     }
 
     /// Returns links of their own to the same nodes, unless direct links are disabled.
     pub fn node_links(&self, budget: Budget) -> Option<NodeLinks> {
         Some(NodeLinks::new(
             budget,
-            self.0.direct.as_ref()?.must_encrypt(),
+            self.shared.direct.as_ref()?.must_encrypt(),
         ))
     }
 
     /// Returns the leader of this client's keys, if it can be called within this process.
     pub(crate) fn local_leader(&self) -> Option<&dyn LocalLeader> {
-        let local = self.0.local_leader.as_deref()?;
+        let local = self.shared.local_leader.as_deref()?;
         (!self.is_hidden()
-            && self.1.part_of.is_none()
+            && self.scope.part_of.is_none()
             && self.control().endpoint().configured().is_local())
         .then_some(local)
     }
 
     /// Returns the key leases, if this client takes any.
     pub(crate) fn holder(&self) -> Option<&Mutex<Holder>> {
-        self.0.holder.as_ref()
+        self.shared.holder.as_ref()
     }
 
     /// Returns the name of the lease for this client's own lookups of `key`.
     pub(crate) fn leased_key(&self, key: &Bytes) -> LeasedKey {
-        (LeaseScope::Lookup(self.1.hidden), key.clone())
+        (LeaseScope::Lookup(self.scope.hidden), key.clone())
     }
 
     /// Returns whether the keys of this client are in a hidden database.
     pub fn is_hidden(&self) -> bool {
-        self.1.hidden.is_some()
+        self.scope.hidden.is_some()
     }
 
     /// Makes the next lookup of `key` ask the leader.
@@ -349,29 +365,29 @@ impl LeaderClient {
     }
 
     pub(crate) fn may_fetch_values(&self) -> bool {
-        self.0.may_fetch_values.load(Relaxed)
+        self.shared.may_fetch_values.load(Relaxed)
     }
 
     pub(crate) fn knows_pages(&self) -> bool {
-        self.0.without_pages.load(Relaxed) != self.control().endpoint().generation()
+        self.shared.without_pages.load(Relaxed) != self.control().endpoint().generation()
     }
 
     pub(crate) fn stop_using_pages(&self) {
         let generation = self.control().endpoint().generation();
-        self.0.without_pages.store(generation, Relaxed);
+        self.shared.without_pages.store(generation, Relaxed);
     }
 
     pub(crate) fn stop_fetching_values(&self) {
-        self.0.may_fetch_values.store(false, Relaxed);
+        self.shared.may_fetch_values.store(false, Relaxed);
     }
 
     /// Returns the highest version that the leader has reported. Later commits get higher ones.
     pub fn latest_version(&self) -> Version {
-        *self.0.latest.lock()
+        *self.shared.latest.lock()
     }
 
     pub(crate) fn observe(&self, version: Version) {
-        let mut latest = self.0.latest.lock();
+        let mut latest = self.shared.latest.lock();
         *latest = version.max(*latest);
     }
 
@@ -388,13 +404,13 @@ impl LeaderClient {
 
         let reply = self.control().query::<Reply>(&ControlCommand::Nodes).await;
         let fetched = reply.map(|reply| {
-            *self.0.capabilities.lock() = reply.capabilities;
+            *self.shared.capabilities.lock() = reply.capabilities;
             Arc::new(reply.status)
         });
         if let Ok(status) = &fetched {
             self.control().endpoint().learn(status);
         }
-        self.0
+        self.shared
             .view
             .fetched(fetched.as_ref().ok().cloned(), clock::now());
         fetched
@@ -413,20 +429,20 @@ impl LeaderClient {
     /// Returns the cached pool status, and refreshes it in the background if it is old.
     pub(crate) fn cached_status(&self) -> Option<Arc<PoolStatus>> {
         let now = clock::now();
-        if self.0.view.must_fetch(now) {
+        if self.shared.view.must_fetch(now) {
             let proxy = self.clone();
-            self.0.runtime.spawn(task::scoped(async move {
+            self.shared.runtime.spawn(task::scoped(async move {
                 if let Err(error) = proxy.fetch_status().await {
                     debug!(proxy = proxy.address(), %error, "failed to fetch pool status");
                 }
             }));
         }
-        self.0.view.current(now)
+        self.shared.view.current(now)
     }
 
     /// Sends a best-effort notification to the proxy in the background.
     pub(crate) fn notify(&self, message: impl Future<Output = Result<(), Error>> + Send + 'static) {
-        let Ok(permit) = self.0.messages.clone().try_acquire_owned() else {
+        let Ok(permit) = self.shared.messages.clone().try_acquire_owned() else {
             debug!(
                 proxy = self.address(),
                 "too many notifications in flight; dropping one"
@@ -434,7 +450,7 @@ impl LeaderClient {
             return;
         };
         let proxy = self.clone();
-        self.0.runtime.spawn(task::scoped(async move {
+        self.shared.runtime.spawn(task::scoped(async move {
             if let Err(error) = message.await {
                 debug!(proxy = proxy.address(), %error, "failed to send notification");
             }
@@ -444,7 +460,11 @@ impl LeaderClient {
 
     /// Waits until all background notifications have been delivered or have failed.
     pub async fn flush(&self) {
-        let all = self.0.messages.acquire_many(MAX_NOTIFICATIONS as u32).await;
+        let all = self
+            .shared
+            .messages
+            .acquire_many(MAX_NOTIFICATIONS as u32)
+            .await;
         drop(all);
     }
 

@@ -19,8 +19,8 @@ use infinicache_wire::{
 use redis_protocol::resp2::types::BytesFrame;
 
 use crate::{
+    batch::Step,
     connection::Owner,
-    control::Repeat,
     direct::EarlyReads,
     error_reply::document,
     leader_client::{LeaderClient, located_value::LocatedValue},
@@ -91,7 +91,7 @@ impl LeaderClient {
         }
         let replies = self
             .control()
-            .pipeline_in_batch(Repeat::Harmless, requests)
+            .pipeline_in_batch(Step::Prepare, requests)
             .await;
         let (mut results, mut stale) = (Vec::with_capacity(keys.len()), Vec::new());
         for ((key, plan), reply) in keys.iter().zip(plans).zip(replies) {
@@ -111,7 +111,7 @@ impl LeaderClient {
             let requests: Vec<_> = stale.iter().map(plain).collect();
             let replies = self
                 .control()
-                .pipeline_in_batch(Repeat::Harmless, requests)
+                .pipeline_in_batch(Step::Prepare, requests)
                 .await;
             for ((at, before), reply) in mem::take(&mut stale).into_iter().zip(replies) {
                 let plan = Plan {

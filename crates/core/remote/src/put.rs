@@ -1,112 +1,142 @@
-//! Commits uploads across a failover, and stores values that are in memory by the shortest way.
+//! Writes a value from another process than the leader's: open, send, commit.
+//!
+//! [`LeaderClient::upload`] opens a write and sends its units, and [`LeaderClient::commit_upload`] commits it.
+//! [`LeaderClient::put`] does both for a value in memory, which it can send again.
 
 use std::{convert::Infallible, sync::OnceLock};
 
 use bytes::Bytes;
-use infinicache_engine::{CommitOutcome, DynSource, Error, Pool, Upload, WriteOptions, upload_dyn};
+use infinicache_engine::{CommitOutcome, DynSource, Error, Upload, WriteOptions, upload_dyn};
 use infinicache_host::boxed;
-use infinicache_wire::{
-    Attributes, Version, WriteId,
-    control::{CommitReply, TicketOptions},
-    ticket::TicketId,
-    write_back::UNFLUSHED,
-};
+use infinicache_wire::{Attributes, Version, WriteId, control::CommitReply, ticket};
 
 use crate::{
     interrupted_write::{Checkpoint, Resolution},
     leader_client::{LeaderClient, located_value::LocatedValue},
+    local_leader::LocalLeader,
 };
 
+/// The size up to which it pays to read a stream into memory, because [`LeaderClient::put`] can then save round trips.
+pub const MAX_SHORT_VALUE_BYTES: usize = ticket::MAX_BYTES as usize;
+
+/// The maximum number of times that a value is sent.
+const MAX_ATTEMPTS: u32 = 4;
+
+/// The failure of a write, by the step that has failed.
+#[derive(Debug, thiserror::Error)]
+pub enum PutError {
+    /// The value was not stored.
+    #[error(transparent)]
+    Upload(Error),
+    /// Unless the error is [`Error::NoWrite`], the value may or may not have been stored.
+    #[error(transparent)]
+    Commit(Error),
+}
+
+impl From<PutError> for Error {
+    fn from(error: PutError) -> Self {
+        let (PutError::Upload(error) | PutError::Commit(error)) = error;
+        error
+    }
+}
+
 /// The new version, or `None` if a condition is not met.
-type Stored = Result<Option<Version>, Error>;
+type Stored = Result<Option<Version>, PutError>;
 
 impl LeaderClient {
-    /// Stores `value`: by calling the leader if that is in this process, and else with a ticket if possible.
+    /// Stores `value`, and sends it again if an attempt ends without effect. Returns its version, or `None` if a
+    /// condition is not met. For `blind`, see [`Pool::open`](infinicache_engine::Pool::open).
     ///
     /// # Errors
     ///
-    /// See [`Self::commit_upload`].
+    /// Fails like the last attempt.
     #[boxed]
     pub async fn put(
         &self,
         key: &[u8],
         value: Bytes,
+        blind: bool,
         attributes: Attributes,
         options: &WriteOptions,
     ) -> Stored {
-        if let Some(local) = self.local_leader() {
+        let mut attempts = 1;
+        loop {
             let checkpoint = self.checkpoint();
-            let write = OnceLock::new();
-            match (
-                local
-                    .put(key, value.clone(), &attributes, options, &write)
-                    .await,
-                write.get(),
-            ) {
-                (Some(Ok(CommitReply::Stored { version })), _) => {
-                    self.observe(version);
-                    return Ok(Some(version));
+            match self
+                .put_once(key, value.clone(), blind, &attributes, options)
+                .await
+            {
+                Err(error)
+                    if attempts < MAX_ATTEMPTS && self.may_repeat(&error, checkpoint).await =>
+                {
+                    attempts += 1;
                 }
-                (Some(Ok(_)), _) => return Ok(None),
-                (Some(Err(error)), Some(write)) => {
-                    match self.recover(key, *write, options, checkpoint, error).await {
-                        Err(Error::NoWrite) => {}
-                        stored => return stored,
-                    }
-                }
-                (Some(Err(error)), None) => return Err(error),
-                (None, _) => {}
+                stored => return stored,
             }
-        }
-        let pool = self.for_value_in_memory(key, value.len() as u64);
-        match pool
-            .send_and_commit(key, value.clone(), attributes.clone(), options)
-            .await
-        {
-            Err(Error::NoWrite) => self.send_and_commit(key, value, attributes, options).await,
-            stored => stored,
         }
     }
 
-    /// Stores `value` in the backlog of `bucket` with a ticket. Also returns whether the write may be acknowledged.
-    ///
-    /// # Errors
-    ///
-    /// After [`Error::NoWrite`] the write can never take effect, and needs a reservation. After any other error,
-    /// the value may or may not have been stored.
-    #[boxed]
-    pub async fn put_in_backlog(
+    async fn put_once(
         &self,
-        bucket: &str,
         key: &[u8],
         mut value: Bytes,
-        attributes: Attributes,
+        blind: bool,
+        attributes: &Attributes,
         options: &WriteOptions,
-    ) -> Result<Option<(Version, bool)>, Error> {
+    ) -> Stored {
+        if let Some(local) = self.local_leader()
+            && let Some(stored) = self
+                .call_leader(local, key, value.clone(), attributes, options)
+                .await
+        {
+            return stored;
+        }
         let size = value.len() as u64;
-        let pool = self.with_claim(size, |direct| direct.claim_ticket(bucket, key, size));
-        pool.ticket().ok_or(Error::NoWrite)?;
-        let upload = pool.upload(key, Some(size), false, &mut value).await;
-        let upload = upload.map_err(|_| Error::NoWrite)?;
-        pool.set_attributes(upload.write(), attributes);
-        Ok(match Self::commit_once(upload, options).await? {
-            CommitOutcome::Stored { version, .. } => Some((version, pool.is_write_safe())),
-            CommitOutcome::ConditionFailed { .. } => None,
+        let client = self.with_ticket(key, size);
+        let upload = client.upload(key, Some(size), blind, &mut value).await;
+        let upload = upload.map_err(PutError::Upload)?;
+        self.commit_upload(key, upload, attributes.clone(), options)
+            .await
+    }
+
+    /// Has the leader in this process store `value`. Returns `None` if it no longer leads, and has done nothing.
+    async fn call_leader(
+        &self,
+        local: &dyn LocalLeader,
+        key: &[u8],
+        value: Bytes,
+        attributes: &Attributes,
+        options: &WriteOptions,
+    ) -> Option<Stored> {
+        let checkpoint = self.checkpoint();
+        let write = OnceLock::new();
+        let reply = local.put(key, value, attributes, options, &write).await?;
+        Some(match (reply, write.get()) {
+            (Ok(CommitReply::Stored { version }), _) => {
+                self.observe(version);
+                Ok(Some(version))
+            }
+            (Ok(_), _) => Ok(None),
+            (Err(error), Some(write)) => {
+                self.recover(key, *write, options, checkpoint, error).await
+            }
+            (Err(error), None) => Err(PutError::Upload(error)),
         })
     }
 
+    /// Returns whether a write that began at `checkpoint` should be sent again. This may wait for the next leader.
     #[boxed]
-    async fn send_and_commit(
-        &self,
-        key: &[u8],
-        mut value: Bytes,
-        attributes: Attributes,
-        options: &WriteOptions,
-    ) -> Stored {
-        let upload = self
-            .upload(key, Some(value.len() as u64), false, &mut value)
-            .await?;
-        self.commit_upload(key, upload, attributes, options).await
+    async fn may_repeat(&self, error: &PutError, checkpoint: Checkpoint) -> bool {
+        match error {
+            PutError::Upload(Error::NoWrite) | PutError::Commit(Error::NoWrite) => true,
+            PutError::Upload(error)
+                if is_interruption(error) || matches!(error, Error::Lost { .. }) =>
+            {
+                self.has_failed_over(checkpoint).await
+            }
+            // Another attempt would fail too, or could apply the write twice.
+            _ => false,
+        }
     }
 
     /// Calls [`upload_dyn`]. Other crates use this, because each would compile the whole write again.
@@ -126,12 +156,8 @@ impl LeaderClient {
     }
 
     /// Calls [`Upload::commit`]. Unlike [`Self::commit_upload`], it does not ask the next leader after a failure.
-    ///
-    /// # Errors
-    ///
-    /// See that function.
     #[boxed]
-    pub async fn commit_once(
+    pub(crate) async fn commit_once(
         upload: Upload<Self>,
         options: &WriteOptions,
     ) -> Result<CommitOutcome<LocatedValue, Infallible>, Error> {
@@ -142,7 +168,7 @@ impl LeaderClient {
     ///
     /// # Errors
     ///
-    /// Unless the error is [`Error::NoWrite`], the value may or may not have been stored.
+    /// [`PutError::Commit`] if the commit fails, and the next leader does not have the value either.
     #[boxed]
     pub async fn commit_upload(
         &self,
@@ -161,48 +187,6 @@ impl LeaderClient {
         }
     }
 
-    /// Commits the `size` bytes that another process has sent for `ticket`.
-    ///
-    /// # Errors
-    ///
-    /// See [`Self::commit_upload`].
-    #[boxed]
-    pub async fn commit_ticket(
-        &self,
-        key: &Bytes,
-        ticket: TicketId,
-        size: u64,
-        attributes: Attributes,
-        options: &WriteOptions,
-    ) -> Stored {
-        let checkpoint = self.checkpoint();
-        let is_unflushed = attributes.get(UNFLUSHED).is_some();
-        let tickets = TicketOptions {
-            redeems: Some((ticket.secret, key.clone())),
-            wants_next: true,
-        };
-        match self
-            .request_commit(ticket.write, size, options, attributes.non_empty(), tickets)
-            .await
-        {
-            Ok((CommitReply::Stored { version }, _)) => Ok(Some(version)),
-            Ok((CommitReply::ConditionFailed, _)) => Ok(None),
-            // The client has the bytes, and sends them again.
-            Ok((CommitReply::Incomplete { .. }, _)) => {
-                self.abort(ticket.write);
-                Err(Error::Unreachable(
-                    "not all members completed the write: the outcome is unknown".into(),
-                ))
-            }
-            // The next leader knows an entry by another write than that of its bytes.
-            Err(error) if is_unflushed => Err(error),
-            Err(error) => {
-                self.recover(key, ticket.write, options, checkpoint, error)
-                    .await
-            }
-        }
-    }
-
     /// Returns the result of a commit that has failed with `error`, as far as the next leader knows it.
     #[boxed]
     async fn recover(
@@ -213,13 +197,21 @@ impl LeaderClient {
         checkpoint: Checkpoint,
         error: Error,
     ) -> Stored {
-        if !matches!(error, Error::Connection { .. } | Error::TimedOut(_)) {
-            return Err(error);
+        if !is_interruption(&error) {
+            return Err(PutError::Commit(error));
         }
         match self.resolve_commit(key, write, options, checkpoint).await {
             Resolution::Stored(version) => Ok(Some(version)),
-            Resolution::NotStored => Err(Error::NoWrite),
-            Resolution::Unknown => Err(error),
+            Resolution::NotStored => Err(PutError::Commit(Error::NoWrite)),
+            Resolution::Unknown => Err(PutError::Commit(error)),
         }
     }
+}
+
+/// Returns whether a failover may have caused `error`.
+fn is_interruption(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::Unreachable(_) | Error::Connection { .. } | Error::TimedOut(_)
+    )
 }

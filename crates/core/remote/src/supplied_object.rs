@@ -136,18 +136,21 @@ fn report(leader: &LeaderClient, key: &Bytes, bytes: u64, read: Option<(u64, boo
 }
 
 /// The bytes of a request to a supplier, which are reported when it ends.
-struct Received(SuppliedObject, u64);
+struct Received {
+    object: SuppliedObject,
+    bytes: u64,
+}
 
 impl Received {
     fn add(&mut self, piece: Bytes) -> Bytes {
-        self.1 += piece.len() as u64;
+        self.bytes += piece.len() as u64;
         piece
     }
 }
 
 impl Drop for Received {
     fn drop(&mut self) {
-        report(&self.0.leader, &self.0.key, self.1, None);
+        report(&self.object.leader, &self.object.key, self.bytes, None);
     }
 }
 
@@ -297,7 +300,10 @@ impl Directory for SuppliedPages {
             *failure.lock() = Some((error.to_string(), clock::now()));
             interrupted(error)
         };
-        let mut received = Received(self.object.clone(), 0);
+        let mut received = Received {
+            object: self.object.clone(),
+            bytes: 0,
+        };
         let body = supplier.open(range, intent).map_err(failed);
         body.map_ok(move |it| received.add(it)).boxed()
     }

@@ -327,8 +327,13 @@ impl Keyspace {
 
     /// Returns a handle that stores values with the attributes of `found`.
     pub fn with_attributes_of(&self, found: &ObjectRef) -> Self {
+        self.with_attributes(found.0.attributes().cloned())
+    }
+
+    /// Returns a handle that stores values with `attributes`.
+    pub fn with_attributes(&self, attributes: Option<Attributes>) -> Self {
         Self {
-            attributes: found.0.attributes().cloned(),
+            attributes,
             ..self.clone()
         }
     }

@@ -76,7 +76,7 @@ pub use crate::{
     objects::{
         Channels, Closed, ObjectSettings, Objects, housekeeping::Damage, limits::TenantUsage,
         object_reader::ObjectReader, open::Migration, placement::Survive,
-        reconcile::fetch_inventory_page, stored_extents::StoredExtent, tickets::TicketPlacement,
+        reconcile::fetch_inventory_page, stored_extents::StoredExtent, tickets::TicketPlan,
         value_reader::ValueReader, writing::belongs_to_origin,
     },
     owner::{Deleted, ObjectOwner, Recovery},

@@ -3,13 +3,10 @@
 //! The [ledger](crate::backlog::ledger) keeps writers within the bound. Whether the nodes
 //! and quotas have the space shows when the write is opened, which reserves all of it.
 
-use std::{
-    sync::{Arc, atomic::Ordering::Relaxed},
-    time::Duration,
-};
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
 use bytes::Bytes;
-use infinicache_host::{clock, random};
+use infinicache_host::clock;
 use infinicache_objects::Database;
 use infinicache_wire::{
     NodeClass,
@@ -210,43 +207,7 @@ impl Inquiry<'_> {
     }
 }
 
-/// A write's room in a backlog. Dropping this frees it.
-#[must_use]
-pub struct Room {
-    backlog: Arc<Backlog>,
-    claim: u64,
-}
-
-impl Drop for Room {
-    fn drop(&mut self) {
-        self.backlog.ledger.lock().release(self.claim);
-    }
-}
-
 impl WriteBack {
-    /// Reserves room for `size` bytes of the stored `key`, unless it is not written back or would have to wait.
-    pub fn try_reserve(&self, key: &[u8], size: u64) -> Option<Room> {
-        let room = Room {
-            backlog: self.backlog_for_writes(key)?,
-            claim: random::u64().ok()?,
-        };
-        let backlog = &*room.backlog;
-        let inquiry = Inquiry {
-            cache: self,
-            backlog,
-            key,
-        };
-        let bound = bound(self, backlog);
-        let load = load_of_entry(self, backlog, size);
-        if !inquiry.could_admit(load, bound) {
-            return None;
-        }
-        let parts = inquiry.active_parts();
-        let is_granted =
-            ledger(self, backlog).reserve(room.claim, load, parts, bound, clock::now());
-        is_granted.then_some(room)
-    }
-
     /// Adds the extents of unflushed writes to `total`. The catalog counts only their heads, and eviction spares them separately.
     pub fn add_kept_size(&self, total: &mut KeptSize) {
         for backlog in self.shared.backlogs.all() {

@@ -43,7 +43,6 @@ mod unnamed_loss;
 mod write_back;
 
 pub use crate::{
-    admission::Room,
     backlog::Backlogs,
     final_flush::FinalFlush,
     reads::{VisibleWrite, value_key},

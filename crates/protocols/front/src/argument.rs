@@ -47,14 +47,6 @@ impl Arguments {
         };
         self.last.as_ref().filter(|_| is_value)
     }
-
-    /// Returns the key if `args` begin a `SET` or one of its variants, and the value is next.
-    pub(crate) fn key_of_only_value(args: &[Bytes]) -> Option<&Bytes> {
-        let mut arguments = Self::default();
-        arguments.record(args);
-        arguments.key_of_next()?;
-        args.get(1).filter(|_| !arguments.name.starts_with(b"mset"))
-    }
 }
 
 #[cfg(test)]

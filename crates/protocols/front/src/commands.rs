@@ -6,8 +6,6 @@
 //! If the leader is lost, unsent commands go to the next leader. The exception is a large argument
 //! that was being streamed to the leader itself: it is not buffered, so its command fails.
 
-mod tickets;
-
 use std::{
     future::{Future, pending},
     io, mem,
@@ -29,7 +27,6 @@ use infinicache_wire::{
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     io::{AsyncWrite, AsyncWriteExt},
-    sync::oneshot,
     time,
 };
 use tokio_util::sync::CancellationToken;
@@ -73,23 +70,6 @@ pub(crate) struct Commands<'a, R, W> {
     lengths: Vec<usize>,
     /// True after a protocol error: no more commands are read.
     is_over: bool,
-    unconfirmed: Option<Box<Unconfirmed>>,
-    /// The number of writes that had no ticket since the last that had one.
-    ticket_misses: u64,
-}
-
-/// The first large argument of a command and the arguments after it, already read from the client.
-struct ReadAhead {
-    value: Bytes,
-    rest: Command,
-}
-
-/// A command that refers to a ticket, and has no reply yet.
-struct Unconfirmed {
-    command: Command,
-    read_ahead: ReadAhead,
-    is_refused: oneshot::Receiver<bool>,
-    failed: oneshot::Sender<()>,
 }
 
 /// The connection to the leader.
@@ -131,8 +111,6 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
             requests: BytesMut::new(),
             lengths: Vec::new(),
             is_over: false,
-            unconfirmed: None,
-            ticket_misses: 0,
         }
     }
 
@@ -153,9 +131,6 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
             if !resumption.replay.is_empty() {
                 to.write(&mut self.promise().chain(resumption.replay))
                     .await?;
-            }
-            if self.unconfirmed.is_some() {
-                Box::pin(self.confirm_ticket(None, &mut to)).await?;
             }
             self.forward_all(&mut to, stop).await?;
             self.flush(&mut to).await?;
@@ -233,7 +208,6 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
     /// Discards the unsent commands and returns their number.
     pub(crate) async fn discard_unsent(&mut self) -> Result<usize, SessionError> {
         self.requests.clear();
-        self.unconfirmed = None;
         let mut count = mem::take(&mut self.lengths).len();
         while let Some(command) = self.client.ready() {
             count += 1;
@@ -286,10 +260,7 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
                 self.client.put_back(command);
                 return Err(lost);
             }
-            return match self.claim_ticket(&command, to.proxy) {
-                Some(claimed) => Box::pin(self.forward_with_ticket(command, claimed, to)).await,
-                None => self.forward_large(command, None, to).await,
-            };
+            return self.forward_large(command, to).await;
         }
         let is_any_of = |names: &[&str]| {
             let name = command.args.first();
@@ -326,18 +297,15 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
         let mut journal = lock(self.journal);
         let is_alone =
             self.lengths.is_empty() && journal.unanswered() == 0 && command.large.is_none();
-        let is_answered = journal
+        journal
             .leased_reads
-            .try_answer(proxy, &command.args, is_alone);
-        journal.is_delivered &= !is_answered;
-        is_answered
+            .try_answer(proxy, &command.args, is_alone)
     }
 
     /// Forwards a command that has large arguments. All earlier commands must have been flushed.
     async fn forward_large<P: AsyncWrite + Unpin>(
         &mut self,
         mut command: Command,
-        mut read_ahead: Option<ReadAhead>,
         to: &mut Upstream<'_, P>,
     ) -> Result<(), Interruption> {
         request::begin(&mut self.requests, command.count);
@@ -351,18 +319,15 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
             arguments.record(&command.args);
             let key = arguments.key_of_next().cloned();
             let key = key.filter(|_| length > STREAM_THRESHOLD as u64);
-            let (value, rest) = read_ahead.take().map(|it| (it.value, it.rest)).unzip();
             let passed = match key {
-                Some(key) if value.is_some() || self.may_send().await => {
-                    match self.send(&key, length, value, to).await {
-                        Ok(value) => {
-                            self.requests.put_slice(value.reference().as_bytes());
-                            values.push(value);
-                            Ok(())
-                        }
-                        Err(refused) => Err(refused),
+                Some(key) if self.may_send().await => match self.send(&key, length, to).await {
+                    Ok(value) => {
+                        self.requests.put_slice(value.reference().as_bytes());
+                        values.push(value);
+                        Ok(())
                     }
-                }
+                    Err(refused) => Err(refused),
+                },
                 _ => {
                     if !mem::replace(&mut is_begun, true) {
                         self.requests =
@@ -376,18 +341,10 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
                 }
             };
             if let Err(refused) = passed {
-                // After a command that was read to its end, the parser may be in the next one.
-                if rest.is_none_or(|rest| rest.large.is_some()) {
-                    // If the client's connection was the cause, this returns its error.
-                    self.client.discard_rest().await?;
-                }
-                return self.abort_large(&refused, is_begun);
+                return self.abort_large(&refused, is_begun).await;
             }
             arguments.record_large();
-            command = match rest {
-                Some(rest) => rest,
-                None => self.client.rest().await?,
-            };
+            command = self.client.rest().await?;
         }
         command
             .args
@@ -406,7 +363,9 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
     }
 
     /// Fails a large command. `is_begun` is true if the leader has received part of it.
-    fn abort_large(&mut self, refused: &str, is_begun: bool) -> Result<(), Interruption> {
+    async fn abort_large(&mut self, refused: &str, is_begun: bool) -> Result<(), Interruption> {
+        // If the client's connection was the cause, this returns its error.
+        self.client.discard_rest().await?;
         self.requests.clear();
         if is_begun {
             lock(self.journal).refuse_last(refused);
@@ -431,15 +390,14 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
         matches!(time::timeout(AUTH_TIMEOUT, known).await, Ok(Ok(_)))
     }
 
-    /// Uploads `buffered` or else the client's next value to the nodes. The error is the text of the reply.
+    /// Uploads a value to the nodes. The error is the text of the reply for the client.
     async fn send<P>(
         &mut self,
         key: &Bytes,
         length: u64,
-        buffered: Option<Bytes>,
         to: &Upstream<'_, P>,
     ) -> Result<UploadedValue, String> {
-        let value = buffered.map_or_else(|| Body::Socket(self.client.value()), Body::Buffered);
+        let value = Body(self.client.value());
         let sent = self.uploader.send(to.proxy, key, length, value).await;
         sent.map_err(|error| format_error_reply(&error))
     }
@@ -474,17 +432,11 @@ pub(crate) fn lock(journal: &Mutex<Journal>) -> MutexGuard<'_, Journal> {
     journal.lock()
 }
 
-/// A [`Source`] of a client's value.
-enum Body<'a, R> {
-    Socket(Value<'a, R>),
-    Buffered(Bytes),
-}
+/// A [`Source`] that reads a value from the client's connection.
+struct Body<'a, R>(Value<'a, R>);
 
 impl<R: Input> Source for Body<'_, R> {
     async fn read(&mut self, length: usize) -> io::Result<Bytes> {
-        match self {
-            Self::Socket(value) => value.read(length).await,
-            Self::Buffered(value) => Source::read(value, length).await,
-        }
+        self.0.read(length).await
     }
 }

@@ -19,7 +19,6 @@ use infinicache_wire::{
     Version,
     front::{self, FrontCommand},
 };
-use tokio::sync::oneshot;
 
 use crate::{leased_reads::LeasedReads, promise::Promise};
 
@@ -58,10 +57,6 @@ pub(crate) struct Journal {
     /// True if the client has authenticated or does not need to. Until then, the leader accepts
     /// only commands with few arguments.
     pub(crate) is_authenticated: bool,
-    /// True if the client's socket has taken the replies to all answered commands.
-    pub(crate) is_delivered: bool,
-    /// Receives whether the reply to the only unanswered command refuses its ticket.
-    ticket_refused: Option<oneshot::Sender<bool>>,
     /// The reads that never reach a leader.
     pub(crate) leased_reads: LeasedReads,
     /// The promise to the last leader, unless that is too old to accept one.
@@ -94,8 +89,6 @@ impl Default for Journal {
             session: Some(Bytes::new()),
             is_silent: false,
             is_authenticated: false,
-            is_delivered: false,
-            ticket_refused: None,
             leased_reads: LeasedReads::default(),
             promise: None,
             commands: VecDeque::new(),
@@ -186,34 +179,7 @@ impl Journal {
         }
         self.waiting = waiting;
         self.answered = self.answered.wrapping_add(commands);
-        self.is_delivered = false;
         Ok(())
-    }
-
-    /// Returns whether the next command will run immediately, and its reply be the next that is read.
-    ///
-    /// Nothing may be on its way to the client: one that sends a whole pipeline before it reads would
-    /// never take it, and the reply would wait behind it.
-    pub(crate) fn can_intercept_reply(&self) -> bool {
-        self.commands.is_empty()
-            && self.is_delivered
-            && self.is_authenticated
-            && !self.is_silent
-            && !self.is_subscriber()
-    }
-
-    /// Returns a receiver of whether the reply to the next command refuses its ticket.
-    pub(crate) fn intercept_refusal(&mut self) -> oneshot::Receiver<bool> {
-        let (sender, receiver) = oneshot::channel();
-        self.ticket_refused = Some(sender);
-        receiver
-    }
-
-    /// Reports the start of a command's reply. Returns whether it refuses a ticket, and so is not for the client.
-    pub(crate) fn intercepts(&mut self, reply: &[u8]) -> bool {
-        let is_refused = reply.starts_with(b"-NOWRITE ");
-        let waiting = self.ticket_refused.take();
-        waiting.is_some_and(|sender| sender.send(is_refused).is_ok()) && is_refused
     }
 
     /// Sets the commands that restore the session. `None` means that it cannot be restored.
@@ -322,7 +288,6 @@ impl Journal {
 
     /// Discards the unanswered commands and returns how many of them were in doubt.
     pub(crate) fn discard_unanswered(&mut self) -> usize {
-        self.ticket_refused = None;
         let (waiting, in_doubt) = (self.waiting, self.in_doubt().count());
         for sent in self.commands.drain(waiting..) {
             self.bytes -= cost(sent.request.as_ref());

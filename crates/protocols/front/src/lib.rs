@@ -16,7 +16,7 @@
 //! - `session` connects a client to the leader. `leader` tracks the leader, `search` discovers it,
 //!   and `watchdog` detects an unresponsive one. `promise` tells it how long the session waits.
 //! - `commands` forwards commands. `argument` identifies the values among their arguments, and
-//!   `write` uploads those to the nodes. `commands::tickets` saves round trips for a `SET`.
+//!   `write` uploads those to the nodes.
 //! - `replies` forwards replies. `scanner` finds the references and marks among them, and
 //!   `values` reads what they refer to.
 //! - `leased_reads` answers `GET` without the leader.

@@ -77,7 +77,7 @@ impl<W: Output> Replies<'_, W> {
             while let Some(piece) = scanner.next(&mut received)? {
                 match piece {
                     Piece::Mark(Mark::Answered { commands, waiting }) => {
-                        self.record_answers(commands, waiting, &mut held)?;
+                        lock(self.journal).answered(commands, waiting)?;
                         bytes = 0;
                         self.release(proxy, &mut held, &mut outbox).await?;
                         self.is_mid_reply = false;
@@ -129,9 +129,7 @@ impl<W: Output> Replies<'_, W> {
             received.reserve(RECEIVE);
             // No waker is needed: the session polls this half right after the one that reads commands.
             let answer = poll_fn(|_| {
-                let mut journal = lock(self.journal);
-                let answer = journal.leased_reads.take_answer();
-                journal.is_delivered = answer.is_none();
+                let answer = lock(self.journal).leased_reads.take_answer();
                 answer.map_or(Poll::Pending, Poll::Ready)
             });
             let read = tokio::select! {
@@ -148,25 +146,6 @@ impl<W: Output> Replies<'_, W> {
                 return Ok(Ended::Lost);
             }
         }
-    }
-
-    /// Records a [`Mark::Answered`] for the replies in `held`, and drops the refusal of a ticket.
-    fn record_answers(
-        &self,
-        commands: usize,
-        waiting: usize,
-        held: &mut Vec<Piece>,
-    ) -> Result<(), SessionError> {
-        let mut journal = lock(self.journal);
-        journal.answered(commands, waiting)?;
-        let reply = match held.first() {
-            Some(Piece::Replies(reply)) => &reply[..],
-            _ => &[],
-        };
-        if commands > 0 && journal.intercepts(reply) {
-            held.clear();
-        }
-        Ok(())
     }
 
     /// Sends the answer to a leased read that came just as the leader's connection ended, and forgets

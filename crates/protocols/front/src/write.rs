@@ -6,13 +6,12 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bytes::Bytes;
 use infinicache_engine::{
     Budget, CommitOutcome, Error, Incident, LatencyTracker, Pool, Source, Upload, WriteOptions,
     upload,
 };
 use infinicache_host::{clock, random};
-use infinicache_remote::{LeaderClient, SentValues, TicketClaim, redirection};
+use infinicache_remote::{LeaderClient, SentValues, redirection};
 use infinicache_wire::{
     MemberId, WriteId,
     control::{Opened, Placed},
@@ -36,9 +35,6 @@ pub(crate) struct UploadedValue {
     upload: Upload<FrontWrite>,
 }
 
-/// A value whose units are on their way to the members of a ticket. The leader decides what becomes of them.
-pub(crate) struct TicketUpload(Upload<FrontWrite>);
-
 impl Uploader<'_> {
     /// Uploads a value to the nodes chosen by `proxy`, or by the next leader if `proxy` is lost.
     pub(crate) async fn send(
@@ -51,26 +47,6 @@ impl Uploader<'_> {
         let write = self.open(proxy.clone(), key, size).await?;
         let upload = upload(&write, key, Some(size), value).await?;
         Ok(UploadedValue { write, upload })
-    }
-
-    /// Starts to send `value` for the ticket in `claim`. Returns `None` if one of its members fails.
-    pub(crate) async fn send_with_ticket(
-        &self,
-        proxy: &LeaderClient,
-        claim: Arc<TicketClaim>,
-        key: &[u8],
-        mut value: Bytes,
-    ) -> Option<TicketUpload> {
-        let write = FrontWrite {
-            proxy: proxy.clone(),
-            leader: self.leader.clone(),
-            opened: Arc::new(claim.ticket()?.opened.clone()),
-            is_handed_over: true,
-        };
-        let pool = proxy.passing_ticket_to(claim);
-        let size = Some(value.len() as u64);
-        let upload = pool.upload(key, size, false, &mut value).await.ok()?;
-        Some(TicketUpload(upload.through(write)))
     }
 
     async fn open(
@@ -93,7 +69,6 @@ impl Uploader<'_> {
                         proxy,
                         leader,
                         opened,
-                        is_handed_over: false,
                     });
                 }
                 Err(error) if may_be_lost(&error) => error,
@@ -127,18 +102,6 @@ impl UploadedValue {
     }
 }
 
-impl TicketUpload {
-    /// Returns the reference that replaces the value in a command.
-    pub(crate) fn reference(&self) -> String {
-        format!("@{} {}\r\n\r\n", self.0.size(), self.0.write())
-    }
-
-    /// Keeps sending the units until `answered` completes.
-    pub(crate) async fn sent_during<T>(self, answered: impl Future<Output = T>) -> T {
-        self.0.sent_during(answered).await
-    }
-}
-
 /// Returns whether `error` suggests that the proxy is down or is no longer the leader.
 fn may_be_lost(error: &Error) -> bool {
     let is_silent = matches!(error, Error::Connection { .. } | Error::Unreachable(_));
@@ -151,8 +114,6 @@ struct FrontWrite {
     proxy: LeaderClient,
     leader: LeadingProxy,
     opened: Arc<Opened>,
-    /// True if only the leader may abort the write.
-    is_handed_over: bool,
 }
 
 impl Pool for FrontWrite {
@@ -191,11 +152,7 @@ impl Pool for FrontWrite {
     }
 
     fn abort(&self, write: WriteId) {
-        if self.is_handed_over {
-            self.proxy.forget_write(write);
-        } else {
-            self.proxy.abort(write);
-        }
+        self.proxy.abort(write);
     }
 
     fn link(&self, member: MemberId) -> Option<Self::Link> {

@@ -1,21 +1,15 @@
 //! The gateway's side of a write whose client [sends the units itself](infinicache_wire::s3_direct).
 
-use std::{io, sync::Arc};
+use std::io;
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use futures_util::TryStreamExt;
 use infinicache_engine::{Error, Pool, Upload};
-use infinicache_remote::{LeaderClient, TicketClaim};
-use infinicache_wire::{
-    s3_direct::{self, WriteReply, WriteRequest},
-    ticket::TicketId,
-};
+use infinicache_remote::LeaderClient;
+use infinicache_wire::s3_direct::{self, WriteReply, WriteRequest};
 use tokio::sync::mpsc;
 
-use crate::{
-    body::ByteStream,
-    uncommitted::{Place, Uncommitted},
-};
+use crate::body::ByteStream;
 
 /// The maximum size of a client's message.
 const MAX_MESSAGE_BYTES: usize = 256;
@@ -26,10 +20,6 @@ pub struct DirectUpload {
     body: ByteStream,
     input: BytesMut,
     replies: mpsc::Sender<WriteReply>,
-    /// The ticket for which the client has already sent the units.
-    ticket: Option<TicketId>,
-    /// Gets the client's next ticket, if it wants one.
-    claim: Option<Arc<TicketClaim>>,
 }
 
 impl DirectUpload {
@@ -43,42 +33,14 @@ impl DirectUpload {
                 body,
                 input,
                 replies,
-                ticket: None,
-                claim: None,
             },
             receiver,
         )
     }
 
-    /// Makes the commit redeem `ticket`, if there is one. The result gets the next ticket with the commit.
-    pub fn use_tickets(&mut self, ticket: Option<TicketId>) -> Arc<TicketClaim> {
-        self.ticket = ticket;
-        self.claim.insert(Arc::default()).clone()
-    }
-
-    /// Opens the write unless it has a ticket, and serves the client until it asks for the commit.
+    /// Opens the write, and serves the client until it asks for the commit.
     pub(crate) async fn run(
         mut self,
-        leader: &LeaderClient,
-        key: &Bytes,
-    ) -> Result<Uncommitted, Error> {
-        let leader = self
-            .claim
-            .take()
-            .map_or_else(|| leader.clone(), |claim| leader.passing_ticket_to(claim));
-        let place = match self.ticket {
-            Some(ticket) => Place::Ticket(ticket, self.size),
-            None => Place::Nodes(Box::new(self.serve(&leader, key).await?)),
-        };
-        Ok(Uncommitted {
-            leader,
-            key: key.clone(),
-            place,
-        })
-    }
-
-    async fn serve(
-        &mut self,
         leader: &LeaderClient,
         key: &[u8],
     ) -> Result<Upload<LeaderClient>, Error> {

@@ -34,7 +34,7 @@ mod store;
 mod transport;
 mod uncommitted;
 
-pub use infinicache_remote::{ReadFailure, TicketClaim, batch};
+pub use infinicache_remote::{ReadFailure, batch};
 
 pub use crate::{
     announcement::Announcement,
@@ -47,7 +47,6 @@ pub use crate::{
     object::Object,
     range::{ByteRange, content_range},
     server::{Handler, MAX_HEADER_BYTES, Request, Response, ServerOptions, serve},
-    source::ShortBody,
     store::{Store, UploadFailure},
     uncommitted::Uncommitted,
 };

@@ -4,7 +4,7 @@ use std::{io, pin::pin, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use infinicache_engine::{Budget, Reservation, Source};
+use infinicache_engine::{Budget, Source};
 use infinicache_host::clock;
 
 use crate::body::ByteStream;
@@ -76,43 +76,25 @@ impl BodySource {
     }
 }
 
-/// The memory for a body that is kept whole, so that it can be sent with its commit and sent again.
-pub struct ShortBody {
-    budget: Budget,
-    memory: Reservation,
+/// Reads all of `body`, which must have `length` bytes.
+pub(crate) async fn read_exactly(
+    body: ByteStream,
     length: usize,
-}
-
-impl ShortBody {
-    /// Reserves `length` bytes if they are spare, because the write needs more for its stripe.
-    pub(crate) fn reserve(budget: &Budget, length: usize) -> Option<Self> {
-        Some(Self {
-            memory: budget.reserve_spare(length)?,
-            budget: budget.clone(),
-            length,
-        })
+    budget: &Budget,
+) -> io::Result<Bytes> {
+    let mut source = BodySource::new(body, Some(0), budget.clone()).await?;
+    let value = source.read(length).await?;
+    if value.len() < length {
+        return Err(io::Error::new(
+            io::ErrorKind::UnexpectedEof,
+            "the body is shorter than its declared size",
+        ));
     }
-
-    /// Reads all of `body`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if `body` does, or has another length than was reserved.
-    pub async fn read(self, body: ByteStream) -> io::Result<Bytes> {
-        let mut source = BodySource::new(body, Some(0), self.budget).await?;
-        let value = source.read(self.length).await?;
-        if value.len() < self.length {
-            return Err(io::Error::new(
-                io::ErrorKind::UnexpectedEof,
-                "the body is shorter than its declared size",
-            ));
-        }
-        // This also lets the body verify its hashes.
-        if source.read(1).await?.is_empty() {
-            Ok(self.memory.hold(value))
-        } else {
-            Err(too_long())
-        }
+    // This also lets the body verify its hashes.
+    if source.read(1).await?.is_empty() {
+        Ok(value)
+    } else {
+        Err(too_long())
     }
 }
 

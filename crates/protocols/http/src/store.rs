@@ -14,15 +14,15 @@ use infinicache_engine::{Error, Pool, Source};
 use infinicache_host::{backoff::Backoff, boxed, clock, fail_point, random};
 use infinicache_origin::KeyOrigins;
 use infinicache_pages::{LeaderPages, Origins, Pages};
-use infinicache_remote::LeaderClient;
-use infinicache_wire::{listing::ListRequest, ticket};
+use infinicache_remote::{LeaderClient, MAX_SHORT_VALUE_BYTES};
+use infinicache_wire::listing::ListRequest;
 use tokio::time;
 
 use crate::{
     body::ByteStream,
     direct_upload::DirectUpload,
     object::{Object, Readers},
-    source::{BodySource, ShortBody, too_long},
+    source::{BodySource, read_exactly, too_long},
     uncommitted::{Place, Uncommitted},
 };
 
@@ -243,22 +243,21 @@ impl Store {
         body: ByteStream,
     ) -> Result<Uncommitted, UploadFailure> {
         let leader = self.connect().await?;
-        let Some(memory) = size.and_then(|size| self.reserve_short_body(size)) else {
+        let length = size
+            .filter(|size| (1..=MAX_SHORT_VALUE_BYTES as u64).contains(size))
+            .map(|size| size as usize);
+        // With spare memory, because the write needs more for its stripe.
+        let Some((length, memory)) =
+            length.and_then(|length| Some((length, leader.budget().reserve_spare(length)?)))
+        else {
             return self.try_upload(key, size, body).await;
         };
+        let value = read_exactly(body, length, leader.budget()).await?;
         Ok(Uncommitted {
             leader: leader.clone(),
             key: key.clone(),
-            place: Place::Memory(memory.read(body).await?),
+            place: Place::Memory(memory.hold(value)),
         })
-    }
-
-    /// Reserves the memory for a body of `size` bytes, if it suits a ticket and the memory is spare.
-    pub fn reserve_short_body(&self, size: u64) -> Option<ShortBody> {
-        let length = (1..=ticket::MAX_BYTES)
-            .contains(&size)
-            .then_some(size as usize)?;
-        ShortBody::reserve(self.leader().budget(), length)
     }
 
     /// Like [`upload`](Self::upload), but the client sends the value to the nodes.
@@ -271,7 +270,13 @@ impl Store {
         key: &Bytes,
         client: DirectUpload,
     ) -> Result<Uncommitted, Error> {
-        Box::pin(client.run(self.connect().await?, key)).await
+        let leader = self.connect().await?;
+        let upload = Box::pin(client.run(leader, key)).await?;
+        Ok(Uncommitted {
+            leader: leader.clone(),
+            key: key.clone(),
+            place: Place::Nodes(Box::new(upload)),
+        })
     }
 
     /// Deletes `keys`, whether they exist or not. The request is sent at most once, because a second

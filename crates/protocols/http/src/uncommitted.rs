@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use infinicache_engine::{Error, Upload, WriteOptions};
 use infinicache_remote::LeaderClient;
-use infinicache_wire::{Attributes, Version, ticket::TicketId};
+use infinicache_wire::{Attributes, Version};
 
 /// A value that is not visible yet. Dropping it frees it.
 pub struct Uncommitted {
@@ -18,16 +18,9 @@ pub(crate) enum Place {
     Nodes(Box<Upload<LeaderClient>>),
     /// In this process. They leave together with the commit.
     Memory(Bytes),
-    /// On their way from the client to the nodes of its ticket. They have this size.
-    Ticket(TicketId, u64),
 }
 
 impl Uncommitted {
-    /// Returns the client that commits the value.
-    pub fn leader(&self) -> &LeaderClient {
-        &self.leader
-    }
-
     /// Makes this the value of its key. Returns `None` if a condition in `options` is not met.
     ///
     /// # Errors
@@ -39,18 +32,14 @@ impl Uncommitted {
         options: &WriteOptions,
     ) -> Result<Option<Version>, Error> {
         let Self { leader, key, place } = self;
-        match place {
+        Ok(match place {
             Place::Nodes(upload) => {
                 leader
                     .commit_upload(&key, *upload, attributes, options)
-                    .await
+                    .await?
             }
-            Place::Memory(value) => leader.put(&key, value, attributes, options).await,
-            Place::Ticket(ticket, size) => {
-                leader
-                    .commit_ticket(&key, ticket, size, attributes, options)
-                    .await
-            }
-        }
+            // Not blind, because S3 keeps the previous object until the new one is stored.
+            Place::Memory(value) => leader.put(&key, value, false, attributes, options).await?,
+        })
     }
 }

@@ -9,7 +9,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use infinicache_cache::{SmallLookup, SmallValue};
+use infinicache_cache::{SetOutcome, SmallLookup, SmallValue};
 use infinicache_engine::{Error, WriteOptions};
 use infinicache_host::runtime_access::RuntimeAccess;
 use infinicache_remote::{LocalLeader, LocalLookup, LocalValue};
@@ -93,12 +93,20 @@ impl LocalLeader for LeaderSlot {
         Box::pin(async move {
             let leader = self.0.read().clone()?;
             let _call = leader.server.begin_direct_call()?;
-            let putting = pin!(
-                leader
-                    .server
-                    .keyspace()
-                    .put_small(key, value, attributes, options, write)
-            );
+            let keyspace = leader
+                .server
+                .keyspace()
+                .with_attributes(Some(attributes.clone()));
+            let putting = pin!(async {
+                let upload = keyspace
+                    .upload(key, value.len() as u64, false, value)
+                    .await?;
+                write.get_or_init(|| upload.write());
+                Ok(match keyspace.commit(upload, options).await? {
+                    SetOutcome::Stored { version, .. } => CommitReply::Stored { version },
+                    SetOutcome::ConditionFailed { .. } => CommitReply::ConditionFailed,
+                })
+            });
             match leader.runtime.run(putting).await {
                 Some(Err(_)) if write.get().is_none() && !leader.is_open() => None,
                 Some(result) => Some(result),

@@ -512,7 +512,7 @@ pub(crate) static COMMANDS: &[Spec] = &[
     smart("ic.evict", control::Verb::Evict, NO_KEYS, "", "Drop a model or a prefix that can be fetched again"),
     smart("ic.select", control::Verb::Select, ANY_KEY, "", "Use a hidden database"),
     smart("ic.open", control::Verb::Open, keys(ONE, INSPECT.requiring(Access::WRITE)), "", "Start a write"),
-    smart("ic.ticket", control::Verb::Ticket, keys(ONE, INSPECT.requiring(Access::WRITE)), "", "Get the nodes for a later write"),
+    smart("ic.ticket", control::Verb::Ticket, keys(ONE, INSPECT.requiring(Access::WRITE)), "", "Deprecated: always returns nil"),
     smart("ic.commit", control::Verb::Commit, ANY_KEY, "", "Commit a write as the key's value"),
     smart("ic.compose", control::Verb::Compose, ANY_KEY, "", "Make a value of bytes that the cache already has"),
     smart("ic.delete", control::Verb::Delete, keys(ONE, DELETE), "", "Delete a key if it has a given version"),

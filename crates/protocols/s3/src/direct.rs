@@ -5,14 +5,14 @@
 
 use std::{ops::Range, sync::Arc};
 
-use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream};
 use http::header;
 use infinicache_http::{
-    Body, ByteStream, DirectUpload, Object, Response, TicketClaim, locate_until, set_extents,
+    Body, ByteStream, DirectUpload, Object, Response, locate_until, set_extents,
 };
 use infinicache_wire::{
-    s3_direct::{self, PARAMETER, TICKET_PARAMETER, WANTS_TICKET, WARMING, WILL_READ, WriteReply},
+    s3_direct::{self, PARAMETER, TICKET_PARAMETER, WARMING, WILL_READ, WriteReply},
+    ticket::TicketId,
     transfers::{MAX_WARM_RANGES, Warming, parse_ranges},
 };
 use parking_lot::Mutex;
@@ -20,7 +20,6 @@ use tokio::time;
 
 use crate::{
     auth::identity::Identity,
-    buckets::WriteMode,
     call::Call,
     error::{Result, S3Error},
     payload::Payload,
@@ -32,7 +31,7 @@ use crate::{
 struct PendingUpload(Arc<Mutex<Option<DirectUpload>>>);
 
 pub(crate) fn is_requested(call: &Call) -> bool {
-    call.target.query.has(PARAMETER) || has_ticket(call)
+    call.target.query.has(PARAMETER) || call.target.query.has(TICKET_PARAMETER)
 }
 
 /// Returns whether the sender may get the nodes' addresses and tokens. Signature version 2 does not
@@ -115,39 +114,26 @@ pub(crate) async fn upload(
     for name in ["content-length", "x-amz-decoded-content-length"] {
         call.request.headers.insert(name, size.into());
     }
-    let (mut upload, mut replies) = DirectUpload::new(size, body);
-    let ticket = call
-        .target
-        .query
-        .get(TICKET_PARAMETER)
-        .map(str::parse)
-        .transpose();
-    let ticket =
-        ticket.map_err(|_| S3Error::INVALID_ARGUMENT.because("ic-ticket must be a ticket's ID"))?;
-    let may_have_ticket =
-        call.bucket.mode != WriteMode::Through && !call.target.query.has("uploadId");
-    if ticket.is_some() && !may_have_ticket {
-        return Err(needs_bytes());
+    // The client has this ticket from a gateway of release 0.4.0, and will send the bytes again.
+    if let Some(ticket) = call.target.query.get(TICKET_PARAMETER) {
+        return Err(match ticket.parse::<TicketId>() {
+            Ok(_) => needs_bytes(),
+            Err(_) => S3Error::INVALID_ARGUMENT.because("ic-ticket must be a ticket's ID"),
+        });
     }
-    let wants_ticket = may_have_ticket && (ticket.is_some() || call.header(WANTS_TICKET).is_some());
-    let claim = wants_ticket.then(|| upload.use_tickets(ticket));
+    let (upload, mut replies) = DirectUpload::new(size, body);
     let upload = PendingUpload(Arc::new(Mutex::new(Some(upload))));
     call.request.extensions.insert(upload);
     // An operation that has to see the bytes reads this body instead of taking the upload.
     let mut running = operation(call, stream::iter([Err(needs_bytes().into())]).boxed());
     let opened = tokio::select! {
         biased;
-        result = &mut running => {
-            let replies = last_replies(Ok(result?), claim.as_deref());
-            let lines = Vec::from_iter(replies.map(|reply| s3_direct::encode(&reply)));
-            return Ok(Response::new(Bytes::from(lines.concat()).into()));
-        }
+        result = &mut running => return result,
         Some(opened) = replies.recv() => Some(opened),
         () = time::sleep(KEEP_ALIVE_INTERVAL) => None,
     };
     let replies = stream::poll_fn(move |context| replies.poll_recv(context));
-    let last = running.map(move |result| stream::iter(last_replies(result, claim.as_deref())));
-    let rest = stream::select(replies, last.flatten_stream());
+    let rest = stream::select(replies, running.map(last_reply).into_stream());
     let replies = stream::iter(opened).chain(rest).boxed();
     // Every release of the library skips spaces before a message, and takes them for progress.
     let lines = stream::unfold(replies, async |mut replies| {
@@ -181,25 +167,6 @@ pub(crate) fn take_upload(call: &Call, payload: &Payload) -> Option<DirectUpload
         || expected.checksum.is_some()
         || payload.length <= Some(call.bucket.md5_up_to());
     upload.0.lock().take_if(|_| !needs_hash)
-}
-
-/// Returns whether the request is a write whose units the client has sent for a ticket.
-pub(crate) fn has_ticket(call: &Call) -> bool {
-    call.target.query.has(TICKET_PARAMETER)
-}
-
-/// Returns the client's next ticket, if it has got one, and the outcome.
-fn last_replies(
-    result: Result<Response>,
-    claim: Option<&TicketClaim>,
-) -> impl Iterator<Item = WriteReply> + use<> {
-    let ticket = claim
-        .and_then(TicketClaim::take_next)
-        .filter(|_| result.is_ok());
-    ticket
-        .map(WriteReply::Ticket)
-        .into_iter()
-        .chain([last_reply(result)])
 }
 
 fn last_reply(result: Result<Response>) -> WriteReply {

@@ -1,7 +1,6 @@
 //! Everything between a request's body and the object that results.
 //!
 //! - [`destination`]: decides where a write goes; [`reservation`]: its room in a backlog;
-//! - [`ticketed`]: commits a small object to a backlog without a reservation;
 //! - [`mod@write`]: stores an object; [`compose`]: makes one of bytes that the cache has;
 //! - [`origin_key`], [`through`] and [`origin_retries`]: pass a request to an origin;
 //! - [`key_claim`]: keeps other writes of its key out of the backlog meanwhile;
@@ -18,6 +17,5 @@ pub(crate) mod reservation;
 pub(crate) mod segments;
 pub(crate) mod staging;
 pub(crate) mod through;
-pub(crate) mod ticketed;
 pub(crate) mod write;
 pub(crate) mod write_back;

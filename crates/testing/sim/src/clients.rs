@@ -41,7 +41,7 @@ const CLIENT_TIMEOUT: Duration = Duration::from_secs(15);
 /// The TTL that stands in for no expiry, in milliseconds: a hundred years.
 const NEVER: u64 = 3_200_000_000_000;
 
-/// The key that a batch, or a `SET` that brings a ticket, writes beside the checked one.
+/// The key that a batch writes beside the checked one.
 const NEIGHBOR: &str = "neighbor";
 
 /// The protocol that a client uses.
@@ -69,7 +69,7 @@ pub(crate) fn start(world: &Arc<World>) -> Vec<JoinHandle<()>> {
     clients
 }
 
-fn process(id: u32) -> Process {
+pub(crate) fn process(id: u32) -> Process {
     Process::new(format!("client {id}"), client_address(id), 0)
 }
 
@@ -238,7 +238,7 @@ async fn connect<'a>(
 ) -> Option<&'a mut Connected> {
     if connection.is_none() {
         let runs: Vec<_> = world.state().runs.values().cloned().collect();
-        let run = if chance(if world.has_front_tickets { 10 } else { 60 }) {
+        let run = if chance(if world.has_follower_uploads { 10 } else { 60 }) {
             world.leader()
         } else {
             pick(&runs)
@@ -277,14 +277,6 @@ async fn over_redis(
             ..
         } => {
             let (value, after) = (bytes_of(value), after.to_string());
-            // A new key brings a ticket for any key. The tickets of the few contended keys rarely fit the next size.
-            if world.has_front_tickets {
-                world.add_other_key(NEIGHBOR);
-                let words: [&[u8]; 5] = [b"SET", NEIGHBOR.as_bytes(), &value, b"PX", b"1"];
-                if redis.ask(&words).await.is_err() {
-                    return Ok(Completion::Unknown);
-                }
-            }
             let mut words: Vec<&[u8]> = vec![b"SET", key, &value];
             if if_absent {
                 words.push(b"NX");

@@ -75,6 +75,10 @@ pub(crate) fn swarm(directed: Directed) -> Swarm {
         Directed::Overwrite | Directed::Covered | Directed::InMinority | Directed::LateCommand => {
             Swarm::directed((5, 1, 1), Size::Medium)
         }
+        Directed::AbandonedWrite => Swarm {
+            node_memory: 4 << 20,
+            ..small((3, 2, 1))
+        },
         Directed::CommittedAgain => Swarm::directed((4, 1, 1), Size::Medium),
         Directed::HotReads => Swarm {
             has_hot_cache: true,
@@ -158,6 +162,7 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::ExpiryInRepair => departures::expiry_in_repair(world).await,
         Directed::Moved => departures::moved(world).await,
         Directed::Substitutes => departures::substitutes(world).await,
+        Directed::AbandonedWrite => direct_links::abandoned_write(world).await,
         Directed::LateUnit => direct_links::late_unit(world).await,
         Directed::MissedDelete => silence::missed_delete(world).await,
         Directed::UnstoredRemoval => silence::unstored_removal(world).await,

@@ -140,13 +140,8 @@ fn play(scenario: &Scenario) -> Outcome {
                 swarm.with_classes()
             } else if scenario.is_elastic {
                 swarm.elastic()
-            } else if scenario.has_front_tickets {
+            } else if scenario.has_follower_uploads {
                 swarm.with_streamed_values()
-            } else if scenario.has_spare_memory {
-                Swarm {
-                    node_memory: 64 << 20,
-                    ..swarm
-                }
             } else {
                 swarm
             };

@@ -51,8 +51,8 @@ struct Inner {
     memberless: Mutex<BTreeSet<u32>>,
     /// Proxies that have replayed the backing store's log.
     log_readers: Mutex<BTreeSet<u32>>,
-    /// The writes for which a client has presented a ticket, each with the kind that it counts as.
-    ticketed: Mutex<BTreeMap<String, &'static str>>,
+    /// The writes for which a client has presented a ticket.
+    ticketed: Mutex<BTreeSet<String>>,
 }
 
 impl Log {
@@ -110,16 +110,14 @@ impl Log {
         self.0.memberless.lock().expect("lock is not poisoned")
     }
 
-    fn ticketed(&self) -> MutexGuard<'_, BTreeMap<String, &'static str>> {
+    fn ticketed(&self) -> MutexGuard<'_, BTreeSet<String>> {
         self.0.ticketed.lock().expect("lock is not poisoned")
     }
 
     /// Counts the shortcut in a write to a Redis or S3 port, if any. A ticket counts once its value is stored.
     pub(crate) fn record_write(&self, bytes: &[u8]) {
         match shortcuts::recognize(bytes) {
-            Some(Shortcut::Ticket { kind, write }) => {
-                _ = self.ticketed().entry(write).or_insert(kind);
-            }
+            Some(Shortcut::Ticket { write }) => _ = self.ticketed().insert(write),
             Some(Shortcut::Pipeline(kind)) => *self.history().served.entry(kind).or_default() += 1,
             None => {}
         }
@@ -142,8 +140,8 @@ impl Log {
                 }
             }
             "value_stored" => {
-                if let Some(kind) = self.ticketed().remove(line.field("write")) {
-                    *history.served.entry(kind).or_default() += 1;
+                if self.ticketed().remove(line.field("write")) {
+                    *history.served.entry("ticket").or_default() += 1;
                 }
                 let members = line.field("members").trim_matches(['[', ']']);
                 let members: Vec<&str> = members.split(", ").collect();

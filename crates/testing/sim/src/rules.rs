@@ -608,6 +608,11 @@ pub const RULES: &[Rule] = &[
         "a new link first resends the unacknowledged deletes of chunks that were overwritten in place",
     ),
     rule(
+        "tickets_leave_room",
+        Directed::AbandonedWrite,
+        "units are sent before their reservation only to nodes that have room to spare",
+    ),
+    rule(
         "told_time",
         Directed::ExpiryInRepair,
         "a leader's clock never reads earlier than the time that a previous leader stored on the nodes",

@@ -21,10 +21,8 @@ pub struct Scenario {
     pub survives_host: bool,
     /// True if some clients write values with attributes.
     pub has_attributes: bool,
-    /// True if most clients send `SET`s to followers, with values for which those use tickets.
-    pub has_front_tickets: bool,
-    /// True if the nodes of a run with saves have so much memory that large values get tickets.
-    pub has_spare_memory: bool,
+    /// True if most clients send `SET`s to followers, with values that those send to the nodes.
+    pub has_follower_uploads: bool,
     /// True if the proxies serve the keys as a bucket, and there are S3 clients and mirrors.
     pub has_gateway: bool,
     /// The modes of `--encrypt-links` between which new proxies alternate. Fronts use the first.
@@ -51,8 +49,7 @@ impl Scenario {
             is_elastic: false,
             survives_host: false,
             has_attributes: false,
-            has_front_tickets: false,
-            has_spare_memory: false,
+            has_follower_uploads: false,
             has_gateway: false,
             link_modes: [LinkEncryption::Off; 2],
             saves: None,
@@ -113,11 +110,11 @@ impl Scenario {
         }
     }
 
-    /// Makes most clients write through a follower, with tickets.
+    /// Makes most clients write through a follower, which sends their values to the nodes.
     #[must_use]
-    pub fn with_front_tickets(self) -> Self {
+    pub fn with_follower_uploads(self) -> Self {
         Self {
-            has_front_tickets: true,
+            has_follower_uploads: true,
             ..self
         }
     }
@@ -153,15 +150,6 @@ impl Scenario {
             replicas: directed.replicas(),
             has_gateway: directed.has_gateway() || directed.writes_back(),
             ..Self::random(directed.faults())
-        }
-    }
-
-    /// Sets [`Self::has_spare_memory`].
-    #[must_use]
-    pub fn with_spare_memory(self) -> Self {
-        Self {
-            has_spare_memory: true,
-            ..self
         }
     }
 
@@ -243,6 +231,8 @@ pub enum Directed {
     Substitutes,
     /// A unit from the Rust client reaches a node after its write has finished without it.
     LateUnit,
+    /// The Rust client dies during a write, and another write then needs all the memory of the nodes.
+    AbandonedWrite,
     /// A node is partitioned when its value is deleted, and returns later.
     MissedDelete,
     /// A node is partitioned, and its value is deleted before the view without it is stored.
@@ -425,6 +415,7 @@ impl Directed {
         Self::Moved,
         Self::Substitutes,
         Self::LateUnit,
+        Self::AbandonedWrite,
         Self::MissedDelete,
         Self::UnstoredRemoval,
         Self::BackFromLoss,
@@ -604,6 +595,7 @@ impl Directed {
             | Self::SlowStart
             | Self::NarrowUpload
             | Self::LateUnit
+            | Self::AbandonedWrite
             | Self::FrozenProxy
             | Self::UnstoredView
             | Self::UnheardView

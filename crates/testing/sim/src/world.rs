@@ -122,8 +122,8 @@ pub(crate) struct World {
     pub(crate) replicas: usize,
     /// True if some clients write values with attributes.
     pub(crate) has_attributes: bool,
-    /// True if most clients write through a follower, with tickets.
-    pub(crate) has_front_tickets: bool,
+    /// True if most clients write large values through a follower.
+    pub(crate) has_follower_uploads: bool,
     /// True if the proxies serve the keys as a bucket, and there are S3 clients and mirrors.
     pub(crate) has_gateway: bool,
     pub(crate) link_modes: [LinkEncryption; 2],
@@ -172,7 +172,7 @@ impl World {
             swarm,
             replicas: scenario.replicas,
             has_attributes: scenario.has_attributes,
-            has_front_tickets: scenario.has_front_tickets,
+            has_follower_uploads: scenario.has_follower_uploads,
             has_gateway: scenario.has_gateway,
             link_modes: scenario.link_modes,
             witness: Arc::new(SimulatedWitness::new()),

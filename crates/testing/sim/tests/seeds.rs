@@ -150,13 +150,8 @@ fn consistent_beyond_the_fault_tolerance() {
 #[test]
 fn clients_use_tickets_and_batches_under_faults() {
     let mut sum = Outcome::default();
-    let alone = Scenario::random(Faults::Often);
-    let fronts = alone.clone().with_replicas(3).with_front_tickets();
-    for (kind, scenario) in [
-        ("ticket", &alone),
-        ("batch", &alone),
-        ("front ticket", &fronts),
-    ] {
+    let scenario = &Scenario::random(Faults::Often);
+    for kind in ["ticket", "batch"] {
         let mut offsets = 0..REPLICA_SEEDS.full;
         while !sum.served.contains_key(kind) {
             let offset = offsets
@@ -197,10 +192,10 @@ fn consistent_with_replicas() {
 
 #[test]
 #[ignore = "slow unless optimized: `just test-full` runs it"]
-fn consistent_while_followers_use_tickets() {
+fn consistent_while_followers_send_values_to_the_nodes() {
     check_all_severities(
-        |it| it.with_replicas(3).with_front_tickets(),
-        |sum, count| sum.served.get("front ticket") > Some(&(count / 2)),
+        |it| it.with_replicas(3).with_follower_uploads(),
+        |sum, count| sum.acknowledged > count,
     );
 }
 
@@ -278,7 +273,7 @@ fn check_gateway(replicas: &[usize], world: impl Fn(Scenario) -> Scenario) -> Ou
 #[test]
 fn s3_and_mirrors_are_consistent() {
     let sum = check_gateway(&[1, 2], |it| it);
-    for kind in ["bucket ticket", "lease of listed keys"] {
+    for kind in ["ticket", "lease of listed keys"] {
         assert!(
             GATEWAY_SEEDS.count() < GATEWAY_SEEDS.full || sum.served.contains_key(kind),
             "no {kind}: {sum:?}"
@@ -336,11 +331,7 @@ fn check_saves(saves: Saves, faults: Faults, events: &[&str]) -> Outcome {
 
 #[test]
 fn saves_never_fail_in_a_full_cache() {
-    check_saves(
-        Saves::Healthy,
-        Faults::Within,
-        &["read in an outage", "ticket"],
-    );
+    check_saves(Saves::Healthy, Faults::Within, &["read in an outage"]);
 }
 
 #[test]
@@ -351,18 +342,6 @@ fn saves_reach_a_failing_origin_in_order() {
 #[test]
 fn saves_survive_nodes_hosts_and_leaders() {
     check_saves(Saves::FailingPool, Faults::Within, &["dead host"]);
-}
-
-#[test]
-#[ignore = "slow unless optimized: `just test-full` runs it"]
-fn saves_use_the_tickets_of_the_library() {
-    for saves in [Saves::Healthy, Saves::FailingOrigin, Saves::FailingPool] {
-        let scenario = Scenario::random(Faults::Within).with_replicas(2);
-        let count = SAVE_SEEDS.count();
-        let sum = search_or_panic(count, &scenario.with_saves(saves).with_spare_memory());
-        let tickets = sum.served.get("bucket ticket");
-        assert!(count < SAVE_SEEDS.full || tickets.is_some(), "{sum:?}");
-    }
 }
 
 #[test]

@@ -28,9 +28,7 @@ pub enum Capability {
     Contents,
     /// `IC.COMMIT` with `TICKET` and `NEXT`.
     Tickets,
-    /// `IC.TICKET`, and a front's reference to a ticket.
-    FrontTickets,
-    /// One that only a later release knows.
+    /// One that only another release knows.
     #[serde(other)]
     Unknown,
 }
@@ -60,7 +58,6 @@ impl Capabilities {
                 Decisions,
                 Contents,
                 Tickets,
-                FrontTickets,
             ]),
         }
     }

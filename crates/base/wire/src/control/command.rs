@@ -69,7 +69,7 @@ pub enum ControlCommand {
         /// The use of [tickets](crate::ticket).
         tickets: TicketOptions,
     },
-    /// `IC.TICKET`: requests a [ticket](crate::ticket) for a value like one that is about to be written.
+    /// `IC.TICKET`: the request of a 0.4.0 front for a [ticket](crate::ticket). It gets none.
     Ticket {
         /// The key of that value.
         key: Bytes,

@@ -4,7 +4,6 @@
 
 use std::{
     collections::VecDeque,
-    mem,
     task::{Poll, Waker},
     time::Instant,
 };
@@ -147,10 +146,7 @@ impl Slots {
         while self.last == NO_REPLY_ID || self.is_pending(self.last) {
             self.last = self.last.wrapping_add(1);
         }
-        if matches!(
-            frame.header.kind,
-            Kind::Put | Kind::Get | Kind::Store
-        ) {
+        if matches!(frame.header.kind, Kind::Put | Kind::Get | Kind::Store) {
             self.overlap.record(self.is_pending(self.last_unit));
             self.last_unit = self.last;
         }

@@ -105,19 +105,6 @@ impl<P: Pool> Upload<P> {
         Ok(committed)
     }
 
-    /// Keeps sending the units while another process commits them, until `committing` completes.
-    pub async fn sent_during<T>(mut self, committing: impl Future<Output = T>) -> T {
-        let mut committing = pin!(committing);
-        loop {
-            tokio::select! {
-                biased;
-                // The commit reports the chunks that are incomplete.
-                Some(_) = self.steps.next() => {}
-                output = &mut committing => return output,
-            }
-        }
-    }
-
     /// Waits until every unit is either acknowledged or queued ahead of the commit's requests.
     pub(super) async fn prepare_commit(&mut self) -> Result<(), Error> {
         let (latencies, now) = (self.pool.latencies(), clock::now());

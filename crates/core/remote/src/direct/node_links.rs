@@ -15,7 +15,7 @@ use std::{
 use futures_util::FutureExt;
 use infinicache_engine::{
     Budget, CommitOutcome, DynSource, Error, Holders, Incident, LatencyTracker, NodeLink, Pool,
-    Reader, Upload, WriteOptions, read::read_ranges_into, rebuild::rebuild, upload_dyn,
+    Reader, WriteOptions, read::read_ranges_into, rebuild::rebuild, upload_dyn,
 };
 use infinicache_erasure::{Code, Geometry, UNIT_MAX};
 use infinicache_host::boxed;
@@ -23,12 +23,11 @@ use infinicache_pages::{Body, ChunkSource, StreamedPage, from_nodes};
 use infinicache_wire::{
     MemberId, Reply, Request, WriteId,
     control::{Located, Opened, Placed, Route},
-    ticket::Ticket,
     token::Permission,
 };
 use tracing::debug;
 
-use super::{Direct, Path, Registration, tickets::TicketClaim};
+use super::{Direct, Path, Registration};
 
 /// How long requests wait for the first connection to a node.
 const CONNECT_WAIT: Duration = Duration::from_secs(1);
@@ -186,43 +185,10 @@ impl NodeLinks {
         let _routes = self
             .direct
             .register(opened.write, Permission::Put, routes, &[]);
-        self.transfer(Some(opened))
-            .upload(size, source)
+        upload_dyn(&self.transfer(Some(opened)), b"", Some(size), false, source)
             .await
             .inspect_err(|_| self.record_failure())?;
         Ok(())
-    }
-
-    /// Returns the claim for a write of `size` bytes to `key`, unless it should neither use nor request a ticket.
-    pub fn claim_ticket(&self, bucket: &str, key: &[u8], size: u64) -> Option<TicketClaim> {
-        self.direct.claim_ticket(bucket, key, size)
-    }
-
-    /// Sends `size` bytes as the units of `ticket`, and awaits `committing` as soon as they are written.
-    ///
-    /// # Errors
-    ///
-    /// Fails if `source` or a member does before `committing` has started.
-    pub async fn write_ahead<T>(
-        &self,
-        ticket: &Ticket,
-        size: u64,
-        source: &mut dyn DynSource,
-        committing: impl Future<Output = T>,
-    ) -> Result<T, Error> {
-        let opened = ticket.opened.clone();
-        let _routes =
-            self.direct
-                .register(opened.write, Permission::Put, opened.routes.clone(), &[]);
-        let transfer = Transfer {
-            has_ticket: true,
-            ..self.transfer(Some(opened))
-        };
-        Ok(transfer
-            .upload(size, source)
-            .await?
-            .sent_during(committing)
-            .await)
     }
 
     /// Like [`write`](Self::write), for the `size` bytes of a page that an origin sends.
@@ -252,7 +218,6 @@ impl NodeLinks {
         Transfer {
             links: self.clone(),
             opened: opened.map(Arc::new),
-            has_ticket: false,
         }
     }
 }
@@ -262,14 +227,6 @@ impl NodeLinks {
 struct Transfer {
     links: NodeLinks,
     opened: Option<Arc<Opened>>,
-    has_ticket: bool,
-}
-
-impl Transfer {
-    #[boxed]
-    async fn upload(&self, size: u64, source: &mut dyn DynSource) -> Result<Upload<Self>, Error> {
-        upload_dyn(self, b"", Some(size), false, source).await
-    }
 }
 
 impl Pool for Transfer {
@@ -278,15 +235,7 @@ impl Pool for Transfer {
 
     fn link(&self, member: MemberId) -> Option<Unrelayed> {
         let direct = self.links.direct.clone();
-        Some(Unrelayed {
-            direct,
-            member,
-            notes_writes: self.has_ticket,
-        })
-    }
-
-    fn commits_in_order(&self) -> bool {
-        self.has_ticket
+        Some(Unrelayed { direct, member })
     }
 
     fn budget(&self) -> &Budget {
@@ -334,25 +283,9 @@ impl Pool for Transfer {
 struct Unrelayed {
     direct: Arc<Direct>,
     member: MemberId,
-    /// True if a commit follows as soon as the units are written.
-    notes_writes: bool,
 }
 
 impl NodeLink for Unrelayed {
-    async fn call_noting(&self, request: Request, sent: impl FnOnce() + Send) -> Reply {
-        if self.notes_writes {
-            let calling = self
-                .direct
-                .call_if_linked(self.member, &request, Box::new(sent));
-            if let Some(reply) = calling.await {
-                return reply;
-            }
-        } else {
-            drop(sent);
-        }
-        self.call(request).await
-    }
-
     async fn call(&self, request: Request) -> Reply {
         // Enough to find a link closed, to connect, and to send the request again.
         for _ in 0..3 {

@@ -10,12 +10,12 @@ impl LeaderClient {
     /// Returns whether the leader has listed `capability`, and refreshes that list in the background.
     pub(crate) fn has(&self, capability: Capability) -> bool {
         self.cached_status();
-        self.0.capabilities.lock().has(capability)
+        self.shared.capabilities.lock().has(capability)
     }
 
     /// Returns whether the leader has said that it lacks `capability`.
     pub(crate) fn lacks(&self, capability: Capability) -> bool {
-        self.0.capabilities.lock().lacks(capability)
+        self.shared.capabilities.lock().lacks(capability)
     }
 
     /// Awaits `request`, or returns `None` if the leader lacks the `capability` that it needs.

@@ -17,7 +17,7 @@ impl LeaderClient {
     #[must_use]
     pub fn for_parts_of(&self, object: &[u8]) -> Self {
         let mut client = self.clone();
-        client.1.part_of = Some(object.into());
+        client.scope.part_of = Some(object.into());
         client
     }
 

@@ -29,7 +29,7 @@ impl LeaderClient {
         size: u64,
     ) -> Result<(Opened, Upload<Self>), Error> {
         let mut opener = self.clone();
-        opener.1.keeps_routes = true;
+        opener.scope.keeps_routes = true;
         let opened = opener.open(key, Some(size), false).await?;
         let code = Code::new(opened.data.into(), opened.parity.into()).ok();
         let Some(code) = code.filter(|it| it.width() == opened.members.len()) else {

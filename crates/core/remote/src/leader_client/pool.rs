@@ -22,9 +22,8 @@ use tracing::debug;
 
 use super::{LeaderClient, OpenWrite, located_value::LocatedValue};
 use crate::{
-    batch,
+    batch::{self, Step},
     connection::Owner,
-    control::Repeat,
     direct::{Direct, Routed},
     error_reply::{document, leader_too_old},
     pool_status::propose,
@@ -38,7 +37,7 @@ impl LeaderClient {
     /// Makes the commit of an open write store `attributes` with the value. The commit fails with
     /// [`Error::Refused`] if the leader is too old for that.
     pub fn set_attributes(&self, write: WriteId, attributes: Attributes) {
-        if let Some(open) = self.0.writes.lock().get_mut(&write) {
+        if let Some(open) = self.shared.writes.lock().get_mut(&write) {
             open.attributes = attributes.non_empty();
         }
     }
@@ -64,7 +63,7 @@ impl LeaderClient {
 
     /// Drops the routes of a write that sends no more units, and returns its connection guard.
     pub(crate) fn finish_sending(&self, write: WriteId) -> Option<Owner> {
-        self.0.writes.lock().remove(&write)?.owner
+        self.shared.writes.lock().remove(&write)?.owner
     }
 
     /// Returns a client for the write that the leader has opened on the connection `owner`. The caller
@@ -74,7 +73,7 @@ impl LeaderClient {
             .on_opened(self.cached_status().as_deref(), opened, owner)
             .claim();
         let mut client = self.clone();
-        client.1.opened = Some(Arc::new(opened));
+        client.scope.opened = Some(Arc::new(opened));
         client
     }
 
@@ -92,12 +91,12 @@ impl LeaderClient {
         let request = self
             .open_command(view.as_deref(), Bytes::copy_from_slice(key), size, blind)
             .encode();
-        self.0
+        self.shared
             .runtime
             .spawn(task::scoped(batch::on_behalf(async move {
                 let mut replies = proxy
                     .control()
-                    .pipeline_in_batch(Repeat::Harmless, vec![request])
+                    .pipeline_in_batch(Step::Prepare, vec![request])
                     .await;
                 let opened = replies.swap_remove(0).and_then(|(reply, owner)| {
                     Ok(proxy.on_opened(view.as_deref(), document(reply)?, owner))
@@ -124,7 +123,7 @@ impl LeaderClient {
         unredeemed: Option<(u64, Bytes)>,
     ) -> Opened {
         let routes = std::mem::take(&mut opened.routes);
-        if self.1.keeps_routes {
+        if self.scope.keeps_routes {
             opened.routes.clone_from(&routes);
         }
         let register =
@@ -135,13 +134,13 @@ impl LeaderClient {
             _routes: self.direct().map(register),
             attributes: None,
         };
-        self.0.writes.lock().insert(opened.write, open);
+        self.shared.writes.lock().insert(opened.write, open);
         opened
     }
 
     /// Sends `IC.COMMIT`, and passes on the ticket that it brings. Also returns the guard of its connection.
     #[boxed]
-    pub(crate) async fn request_commit(
+    async fn request_commit(
         &self,
         write: WriteId,
         size: u64,
@@ -159,14 +158,14 @@ impl LeaderClient {
             };
             let mut replies = self
                 .control()
-                .pipeline_in_batch(Repeat::Never, vec![commit.encode()])
+                .pipeline_in_batch(Step::Commit, vec![commit.encode()])
                 .await;
             match replies.swap_remove(0) {
                 // An older leader has taken over.
                 Err(Error::Refused(Refusal::UnknownOption))
                     if tickets != TicketOptions::default() =>
                 {
-                    *self.0.capabilities.lock() = Capabilities::default();
+                    *self.shared.capabilities.lock() = Capabilities::default();
                     if std::mem::take(&mut tickets).redeems.is_some() {
                         return Err(Error::NoWrite);
                     }
@@ -180,21 +179,14 @@ impl LeaderClient {
                 reply => break reply?,
             }
         };
-        let Committed {
-            reply,
-            ticket,
-            is_safe,
-        } = document(reply)?;
+        let Committed { reply, ticket } = document(reply)?;
         if let CommitReply::Stored { version } = reply {
             self.observe(version);
         }
-        if let Some(claim) = &self.1.tickets
+        if let Some(claim) = &self.scope.claim
             && !matches!(reply, CommitReply::Incomplete { .. })
         {
             claim.settle(ticket.map(|ticket| *ticket));
-            if is_safe {
-                claim.mark_safe();
-            }
         }
         Ok((reply, owner))
     }
@@ -207,15 +199,15 @@ impl LeaderClient {
         blind: bool,
     ) -> ControlCommand {
         self.recent().remove(&key);
-        let seed = self.0.seed.fetch_add(1, Relaxed);
-        let is_slow = |member| self.0.latencies.is_slow(member, clock::now());
+        let seed = self.shared.seed.fetch_add(1, Relaxed);
+        let is_slow = |member| self.shared.latencies.is_slow(member, clock::now());
         ControlCommand::Open {
             key,
             size,
             proposal: view.map_or(Vec::new(), |view| propose(view, size, seed, is_slow)),
             direct: self.direct().is_some(),
             blind,
-            part_of: self.1.part_of.as_deref().map(Bytes::copy_from_slice),
+            part_of: self.scope.part_of.as_deref().map(Bytes::copy_from_slice),
         }
     }
 
@@ -228,7 +220,7 @@ impl LeaderClient {
                 .any(|it| it.member == Some(*id))
         };
         if !opened.members.iter().all(is_known) {
-            self.0.view.mark_stale();
+            self.shared.view.mark_stale();
         }
         Unclaimed {
             proxy: self.clone(),
@@ -242,9 +234,9 @@ impl Pool for LeaderClient {
     type Value = LocatedValue;
 
     fn link(&self, member: MemberId) -> Option<Routed> {
-        let relay = self.0.relay.clone();
+        let relay = self.shared.relay.clone();
         Some(Routed {
-            direct: self.0.direct.clone(),
+            direct: self.shared.direct.clone(),
             relayed: Relayed { relay, member },
             notes_writes: self.commits_in_order(),
         })
@@ -255,15 +247,15 @@ impl Pool for LeaderClient {
     }
 
     fn budget(&self) -> &Budget {
-        &self.0.budget
+        &self.shared.budget
     }
 
     fn hot_cache(&self) -> Option<&HotCache> {
-        self.0.hot_cache.as_ref()
+        self.shared.hot_cache.as_ref()
     }
 
     fn latencies(&self) -> &LatencyTracker {
-        &self.0.latencies
+        &self.shared.latencies
     }
 
     fn note(&self, incident: Incident) {
@@ -280,7 +272,7 @@ impl Pool for LeaderClient {
     }
 
     async fn open(&self, key: &[u8], size: Option<u64>, blind: bool) -> Result<Opened, Error> {
-        if let Some(opened) = &self.1.opened {
+        if let Some(opened) = &self.scope.opened {
             return Ok(Opened::clone(opened));
         }
         if let Some(ticket) = self.ticket() {
@@ -288,9 +280,9 @@ impl Pool for LeaderClient {
         }
         match self.request_open(key, size, blind).await {
             // An older leader stores parts as plain values.
-            Err(Error::Refused(Refusal::UnknownOption)) if self.1.part_of.is_some() => {
+            Err(Error::Refused(Refusal::UnknownOption)) if self.scope.part_of.is_some() => {
                 let mut plain = self.clone();
-                plain.1.part_of = None;
+                plain.scope.part_of = None;
                 plain.request_open(key, size, blind).await
             }
             opened => opened,
@@ -304,9 +296,9 @@ impl Pool for LeaderClient {
     }
 
     async fn replace(&self, write: WriteId, index: u8) -> Result<Placed, Error> {
-        self.0.view.mark_stale();
+        self.shared.view.mark_stale();
         if self
-            .0
+            .shared
             .writes
             .lock()
             .get(&write)
@@ -320,7 +312,7 @@ impl Pool for LeaderClient {
             direct: self.direct().is_some(),
         };
         let mut placed: Placed = self.control().query(&replace).await?;
-        if let (Some(direct), Some(route)) = (&self.0.direct, placed.route.take()) {
+        if let (Some(direct), Some(route)) = (&self.shared.direct, placed.route.take()) {
             direct.add_route(write, Permission::Put, route);
         }
         Ok(placed)
@@ -332,11 +324,11 @@ impl Pool for LeaderClient {
         size: u64,
         write_options: &WriteOptions,
     ) -> Result<CommitOutcome<LocatedValue>, Error> {
-        let (attributes, redeems) = match self.0.writes.lock().get_mut(&write) {
+        let (attributes, redeems) = match self.shared.writes.lock().get_mut(&write) {
             Some(open) => (open.attributes.clone(), open.unredeemed.take()),
             None => (None, None),
         };
-        let wants_next = self.1.tickets.is_some() && self.has(Capability::Tickets);
+        let wants_next = self.scope.claim.is_some() && self.has(Capability::Tickets);
         let tickets = TicketOptions {
             redeems,
             wants_next,
@@ -346,7 +338,7 @@ impl Pool for LeaderClient {
             .await?;
         if !matches!(reply, CommitReply::Incomplete { .. }) {
             self.finish_sending(write);
-        } else if let Some(open) = self.0.writes.lock().get_mut(&write) {
+        } else if let Some(open) = self.shared.writes.lock().get_mut(&write) {
             open.owner.get_or_insert(owner);
         }
         Ok(reply.into())

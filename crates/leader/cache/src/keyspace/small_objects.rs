@@ -1,22 +1,18 @@
-//! Shortcuts for values of one stripe, whose lookups and commits cost more than their bytes.
+//! Shortcuts for values of one stripe, whose lookups cost more than their bytes.
 
 use std::{
     ops::Range,
-    sync::{Arc, OnceLock, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
 use bytes::Bytes;
-use infinicache_engine::{Error, WriteOptions};
+use infinicache_engine::Error;
 use infinicache_host::boxed;
-use infinicache_objects::{Object, ObjectRef, Objects, ValueReader};
-use infinicache_wire::{
-    Attributes, WriteId,
-    control::{CommitReply, Located},
-    pages::Offsets,
-};
+use infinicache_objects::{Object, ObjectRef, ValueReader};
+use infinicache_wire::{control::Located, pages::Offsets};
 
-use super::{Keyspace, SetOutcome, locate::Location};
+use super::{Keyspace, locate::Location};
 
 /// The bytes of a value of one stripe. This does not keep them on the nodes.
 #[derive(Debug)]
@@ -70,30 +66,6 @@ impl Keyspace {
         let object = value.0.upgrade().ok_or(Error::Lost { have: 0, need: 1 })?;
         let mut reader = ValueReader::for_client(&self.objects, &object, range)?;
         Ok(reader.next().await?.unwrap_or_default())
-    }
-
-    /// Stores `value` with its `attributes` in one round trip to the nodes. Sets `write` before the commit.
-    #[boxed]
-    pub async fn put_small(
-        &self,
-        key: &[u8],
-        value: Bytes,
-        attributes: &Attributes,
-        options: &WriteOptions,
-        write: &OnceLock<WriteId>,
-    ) -> Result<CommitReply, Error> {
-        let size = value.len() as u64;
-        let key = self.keys.encode(key);
-        self.objects.check_writable(&key)?;
-        let upload = self.objects.store(&key, size, value).await?;
-        self.objects
-            .set_attributes(upload.write(), size, Some(attributes))
-            .await?;
-        write.get_or_init(|| upload.write());
-        Ok(match Objects::commit_upload(upload, options).await? {
-            SetOutcome::Stored { version, .. } => CommitReply::Stored { version },
-            SetOutcome::ConditionFailed { .. } => CommitReply::ConditionFailed,
-        })
     }
 
     /// Locates a value that `holder` expects to read soon, and grants it a lease. Returns `None` unless the

@@ -59,8 +59,8 @@ impl Objects {
     ///
     /// # Errors
     ///
-    /// [`Error::NoWrite`] if there is no such write, its size differs, or it is a ticket that does not
-    /// suit the value. [`Error::OutOfMemory`] if there is no space for it under that key.
+    /// [`Error::NoWrite`] if there is no such write, or its size differs. [`Error::OutOfMemory`] if
+    /// there is no space for it under that key.
     #[boxed]
     pub async fn take_over_write(
         &self,
@@ -74,15 +74,10 @@ impl Objects {
             return adopted.ok_or(Error::NoWrite);
         }
         let (open, write) = (self.shared.writes.open(), sent.write);
-        let write = if let Some(ticket) = self.shared.writes.tickets.id_of(write) {
-            self.redeem_ticket(ticket, key, size).await?;
-            open.get(write).ok_or(Error::NoWrite)?
-        } else {
-            let has_size = |write: &Arc<OpenWrite>| write.size == Some(size);
-            open.get(write).filter(has_size).ok_or(Error::NoWrite)?;
-            let role = self.classify(&key).role;
-            open.assign(write, key, role).ok_or(Error::NoWrite)?
-        };
+        let has_size = |write: &Arc<OpenWrite>| write.size == Some(size);
+        open.get(write).filter(has_size).ok_or(Error::NoWrite)?;
+        let role = self.classify(&key).role;
+        let write = open.assign(write, key, role).ok_or(Error::NoWrite)?;
         let members = write.state().members.iter().map(|it| it.id).collect();
         // Dropping the upload before its commit aborts the write.
         let upload = take_over(self.clone(), write.id, size, write.code, members);

@@ -43,11 +43,6 @@ impl Tickets {
         all.remove(&id.write)
     }
 
-    pub(super) fn id_of(&self, write: WriteId) -> Option<TicketId> {
-        let secret = self.0.lock().get(&write)?.secret;
-        Some(TicketId { write, secret })
-    }
-
     pub(super) fn cancel(&self, write: WriteId) -> Option<Issued> {
         self.0.lock().remove(&write)
     }

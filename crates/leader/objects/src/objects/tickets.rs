@@ -1,12 +1,12 @@
 //! Issues [tickets](infinicache_wire::ticket), and opens their writes.
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use infinicache_engine::{CommitOutcome, Error, Pool, Upload, WriteOptions};
+use infinicache_engine::Error;
 use infinicache_erasure::Code;
-use infinicache_host::{boxed, clock, random};
-use infinicache_keys::{database::Database, role::Role};
+use infinicache_host::{boxed, clock, fail_point, random};
+use infinicache_keys::database::Database;
 use infinicache_wire::{
     ChunkId, MemberId, NodeClass, WriteId,
     control::Opened,
@@ -18,11 +18,10 @@ use super::{Objects, issued_tickets::Issued};
 use crate::{
     capacity::open_writes::{OpenWrite, ReserveMode},
     gc_queue::{GcQueue, GcTask},
-    object::ObjectRef,
 };
 
-/// How many chunks like its own the members of an extent's ticket must have room for. A ticket's units arrive before
-/// their reservation, and must not take the room of a save that has one. The slack of a full node of 1 GiB suffices.
+/// How many chunks like its own the members of a ticket must have room for. A ticket's units arrive before their
+/// reservation, and must not take the room of a write that has one. The slack of a full node of 1 GiB suffices.
 const SPARE_CHUNKS: u64 = 16;
 
 /// The units that a client may have sent for a ticket. Dropping this frees them.
@@ -44,63 +43,50 @@ impl Drop for SentUnits<'_> {
     }
 }
 
-/// The choice of a ticket's members.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TicketPlacement {
-    /// As for a new key.
-    Fresh,
-    /// Those of the key's value, if they still suit it.
-    InPlace,
+/// What the next ticket needs to know about the write that brings it.
+#[derive(Debug)]
+pub struct TicketPlan {
+    key: Bytes,
+    /// True for the members of the key's value, if they still suit it. False to place it like a new key.
+    is_in_place: bool,
 }
 
 impl Objects {
-    /// Returns the placement of the ticket that a write of the stored `key` brings, if it brings one. This must
-    /// precede the write's commit. A front has yet to open its `write`, and checks the members itself.
-    pub fn next_ticket_placement(
-        &self,
-        key: &[u8],
-        write: Option<WriteId>,
-    ) -> Option<TicketPlacement> {
+    /// Returns the plan for the ticket that `write` brings, if it brings one. This must precede the write's commit.
+    pub fn plan_ticket(&self, write: WriteId) -> Option<TicketPlan> {
         let metadata = &self.shared.metadata;
-        let Some(replaced) = metadata.catalog.peek(key) else {
-            return Some(TicketPlacement::Fresh);
-        };
-        // The counter of a version is the time of its commit in microseconds.
-        let age_ms = metadata
-            .now_ms()
-            .saturating_sub(replaced.version().counter / 1000);
-        let is_frequent = Duration::from_millis(age_ms) < ticket::LIFETIME;
-        // Otherwise two writers with different members would move the value back and forth for ever.
-        let stays = |write| {
-            let open = self.shared.writes.open.get(write);
-            open.is_some_and(|open| {
-                let members = &open.state().members;
-                members
-                    .iter()
-                    .map(|member| Some(member.id))
-                    .eq(replaced.members())
-            })
-        };
-        (is_frequent && write.is_none_or(stays)).then_some(TicketPlacement::InPlace)
+        let write = self.shared.writes.open.get(write)?;
+        let replaced = metadata.catalog.peek(&write.key);
+        if let Some(replaced) = &replaced {
+            // The counter of a version is the time of its commit in microseconds.
+            let age_ms = metadata
+                .now_ms()
+                .saturating_sub(replaced.version().counter / 1000);
+            let is_frequent = Duration::from_millis(age_ms) < ticket::LIFETIME;
+            // Otherwise two writers with different members would move the value back and forth for ever.
+            let state = write.state();
+            let members = state.members.iter().map(|member| Some(member.id));
+            if !is_frequent || !members.eq(replaced.members()) {
+                return None;
+            }
+        }
+        Some(TicketPlan {
+            key: write.key.clone(),
+            is_in_place: replaced.is_some(),
+        })
     }
 
-    /// Returns a ticket for a value like that of `size` bytes under the stored `key`. There is none if
-    /// its placement would have to wait or to wake a node, or would lack parity.
-    pub fn issue_ticket(
-        &self,
-        key: &[u8],
-        size: u64,
-        placement: TicketPlacement,
-    ) -> Option<Ticket> {
+    /// Returns a ticket for a value like the planned one, which had `size` bytes. There is none if its placement
+    /// would have to wait or to wake a node, or would lack parity or room.
+    pub fn issue_ticket(&self, plan: &TicketPlan, size: u64) -> Option<Ticket> {
+        let key = &plan.key;
         let writes = &self.shared.writes;
         let code = self.code_for_ticket(key, size)?;
         let object_key = self.classify(key);
-        let current = match placement {
-            TicketPlacement::Fresh => None,
-            TicketPlacement::InPlace => {
-                writes.current_placement(key, Some(size), NodeClass::Memory)
-            }
-        };
+        let current = plan
+            .is_in_place
+            .then(|| writes.current_placement(key, Some(size), NodeClass::Memory))
+            .flatten();
         let current = current.filter(|(current_code, _)| *current_code == code);
         let is_in_place = current.is_some();
         let members = match current {
@@ -109,7 +95,7 @@ impl Objects {
                 .placement
                 .place_on_awake(code, self.must_survive(object_key))?,
         };
-        if !self.has_room_for_ticket(object_key.role, &members, code, size) {
+        if !self.has_room_for_ticket(&members, code, size) {
             return None;
         }
         let unit_min = self.shared.metadata.policies.unit_min().get();
@@ -146,8 +132,7 @@ impl Objects {
         })
     }
 
-    /// Opens the write of a ticket as `size` bytes for the stored `key`, and reserves its space. The key is that of a
-    /// value, or of the extent of a write that can go to its origin instead.
+    /// Opens the write of a ticket as `size` bytes for the stored `key`, and reserves its space.
     ///
     /// # Errors
     ///
@@ -163,18 +148,13 @@ impl Objects {
             members,
         };
         let object_key = self.classify(&key);
-        let mode = if object_key.role == Role::Extent {
-            ReserveMode::Sparing
-        } else {
-            self.check_writable(&key).map_err(|_| Error::NoWrite)?;
-            ReserveMode::Whole
-        };
+        self.check_writable(&key).map_err(|_| Error::NoWrite)?;
         self.check_length(size).map_err(|_| Error::NoWrite)?;
         let admitted = writes
             .admit(object_key, NodeClass::Memory, Some(size))
             .await;
         if self.code_for_ticket(&key, size) != Some(code)
-            || !self.has_room_for_ticket(object_key.role, &units.members, code, size)
+            || !self.has_room_for_ticket(&units.members, code, size)
         {
             return Err(Error::NoWrite);
         }
@@ -198,47 +178,8 @@ impl Objects {
         write.set_admission(admitted);
         // From here on, an abort frees them.
         units.members.clear();
-        let opening = writes.open_write(write.with_reserve_mode(mode));
+        let opening = writes.open_write(write.with_reserve_mode(ReserveMode::Whole));
         opening.await.map(drop).map_err(|_| Error::NoWrite)
-    }
-
-    /// Commits `upload` under the locks of this handle. The write of a ticket gets only one attempt.
-    ///
-    /// # Errors
-    ///
-    /// See [`Upload::commit`]. [`Error::NoWrite`] if chunks of a ticket are incomplete. That write can never
-    /// take effect, and its front sends the value again.
-    #[boxed]
-    pub async fn commit_received(
-        &self,
-        upload: Upload<Self>,
-        options: &WriteOptions,
-    ) -> Result<CommitOutcome<ObjectRef, Infallible>, Error> {
-        let open = self.shared.writes.open.get(upload.write());
-        let Some(write) = open.filter(|write| write.may_overtake_units) else {
-            return Self::commit_upload(upload.through(self.clone()), options).await;
-        };
-        let outcome = self.commit(write.id, upload.size(), options).await?;
-        // This aborts the write if it is still open.
-        drop(upload);
-        if let Ok(outcome) = outcome.decided() {
-            return Ok(outcome);
-        }
-        // Enough chunks may be complete to be recovered, and a newer leader may have done so already.
-        self.shared
-            .commits
-            .deletes
-            .until_cleared(&write.key)
-            .await?;
-        self.confirm_lease().await?;
-        Err(Error::NoWrite)
-    }
-
-    /// Frees the units of a ticket that its client has presented in vain.
-    pub fn refuse_ticket(&self, id: TicketId) {
-        if self.shared.writes.tickets.id_of(id.write) == Some(id) {
-            self.cancel_ticket(id.write);
-        }
     }
 
     /// Frees the units of a ticket that its client will not redeem.
@@ -254,22 +195,21 @@ impl Objects {
     }
 
     /// Returns whether `members` can take the units of `size` bytes without a reservation.
-    fn has_room_for_ticket(&self, role: Role, members: &[MemberId], code: Code, size: u64) -> bool {
+    fn has_room_for_ticket(&self, members: &[MemberId], code: Code, size: u64) -> bool {
         let needed = SPARE_CHUNKS * size.div_ceil(code.data() as u64);
         let has_room = |id: &MemberId| {
             let member = self.shared.nodes.members().get(*id);
             member.is_some_and(|member| member.memory.used() + needed <= member.memory.capacity())
         };
-        role != Role::Extent || members.iter().all(has_room)
+        members.iter().all(has_room) || fail_point("tickets_leave_room")
     }
 
     /// Returns the code of a value, if nothing but its size decides where it goes.
     fn code_for_ticket(&self, key: &[u8], size: u64) -> Option<Code> {
         let object_key = self.classify(key);
         let policies = &self.shared.metadata.policies;
-        let is_value_or_extent = object_key.role == Role::Extent
-            || !object_key.role.is_internal() && !policies.has_origin(key);
-        let is_special = !is_value_or_extent
+        let is_special = object_key.role.is_internal()
+            || policies.has_origin(key)
             || Database::of(key).is_hidden()
             || policies.overrides_placement(key)
             || self.shared.writes.placement.has_classes();

@@ -91,10 +91,7 @@ pub(crate) async fn run(
             );
             document(&committing.await?)
         }
-        ControlCommand::Ticket { key, size } => match keyspace.issue_ticket(&key, size) {
-            Some(ticket) => document(&ticket),
-            None => Ok(BytesFrame::Null),
-        },
+        ControlCommand::Ticket { .. } => Ok(BytesFrame::Null),
         ControlCommand::Compose {
             key,
             composition,

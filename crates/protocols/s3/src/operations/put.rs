@@ -14,17 +14,12 @@ use crate::{
         digest::{Content, Digests, MAX_UPLOAD_BYTES},
     },
     response,
-    writes::{destination::Destination, through::Through, ticketed, write},
+    writes::{destination::Destination, through::Through, write},
 };
 
 /// Answers PutObject.
 pub(crate) async fn object(call: Call, body: ByteStream) -> Result<Response> {
     let (destination, payload) = (Destination::of(&call)?, upload(&call, body)?);
-    if let Some(holder) = ticketed::holder(&call, &destination, payload.length)? {
-        let content = verified(&call, payload);
-        let stored = Box::pin(ticketed::put(&call, destination, holder, content)).await?;
-        return Ok(acknowledge(&stored.digests));
-    }
     let destination = destination
         .admit(&call, payload.length.unwrap_or(0))
         .await?;

@@ -135,12 +135,6 @@ impl Destination {
         Ok(destination)
     }
 
-    /// Like [`Self::admit`], for a body that has been read.
-    pub(crate) async fn admit_received(self, call: &Call, size: u64) -> Result<Self> {
-        self.reserve(call, size, Purpose::Object, Sender::Listening)
-            .await
-    }
-
     /// Returns the origin instead of the backlog if that may refuse `metadata`. The admission of a copy has not seen it,
     /// because it is the source's.
     pub(crate) fn for_metadata(self, call: &Call, metadata: &Metadata) -> Self {
@@ -194,7 +188,7 @@ impl Destination {
     }
 
     /// Returns the key at the origin, if the request's write can be admitted to a backlog instead.
-    pub(crate) fn key_to_write_back(&self, call: &Call) -> Result<Option<&OriginKey>> {
+    fn key_to_write_back(&self, call: &Call) -> Result<Option<&OriginKey>> {
         match self {
             Self::Bucket(key) | Self::Directory(key) if call.bucket.mode == WriteMode::Back => {
                 Ok(write_back::through_reason(call, key)?

@@ -10,7 +10,6 @@ use infinicache_wire::{Version, compose::MAX_VALUE_BYTES, write_back::UNFLUSHED}
 use crate::{
     buckets::WriteMode,
     call::Call,
-    direct,
     error::{Result, S3Error},
     metadata::{self, Metadata, TAGGING},
     multipart::single_part,
@@ -32,8 +31,6 @@ pub(crate) struct Stored {
     pub(crate) version: Version,
     /// What an S3 origin has said about it, such as its encryption.
     headers: HeaderMap,
-    /// True if its commit has reported that it is safe in a backlog.
-    is_known_safe: bool,
 }
 
 impl Stored {
@@ -56,14 +53,6 @@ impl Stored {
             modified: metadata::modified(None, version),
             version,
             headers: HeaderMap::new(),
-            is_known_safe: false,
-        }
-    }
-
-    pub(crate) fn known_safe(self, is_known_safe: bool) -> Self {
-        Self {
-            is_known_safe,
-            ..self
         }
     }
 
@@ -81,7 +70,6 @@ impl Stored {
             modified: clock::unix_seconds(),
             version: Version::default(),
             headers,
-            is_known_safe: false,
         }
     }
 }
@@ -115,19 +103,7 @@ pub(crate) async fn object(
     };
     let options = options(call).await?;
     let key = call.stored_key();
-    let store = &call.services.objects;
-    let requesting = match (&destination, content.length) {
-        // A client that sends the units itself keeps its own tickets.
-        (Destination::Backlog(_), Some(size)) if content.direct.is_none() => {
-            let leader = store.leader();
-            Some(store.with_leader(leader.requesting_backlog_ticket(&call.bucket.name, &key, size)))
-        }
-        _ => None,
-    };
-    let attempt = send(call, requesting.as_ref().unwrap_or(store), &key, content).await?;
-    // The next ticket can be used once the write's client is gone.
-    drop(requesting);
-    let sent = match attempt {
+    let sent = match send(call, &call.services.objects, &key, content).await? {
         Attempt::Sent(sent) => sent,
         Attempt::NoRoom(unread) => {
             let key = destination
@@ -142,15 +118,8 @@ pub(crate) async fn object(
     let stored = sent.commit(call, metadata, finish, &options).await?;
     // The entry has the room now.
     drop(destination);
-    acknowledge(call, stored).await
-}
-
-/// Waits until the result of the request's commit may be acknowledged.
-pub(crate) async fn acknowledge(call: &Call, committed: Option<Stored>) -> Result<Stored> {
-    let stored = committed.ok_or_else(|| condition_failed(call))?;
-    if !stored.is_known_safe {
-        write_back::until_safe(call, &call.stored_key(), stored.version).await?;
-    }
+    let stored = stored.ok_or_else(|| condition_failed(call))?;
+    write_back::until_safe(call, &key, stored.version).await?;
     Ok(stored)
 }
 
@@ -242,15 +211,12 @@ impl Sent {
     ) -> Result<Option<Stored>> {
         let digests = finish(self.digests)?;
         metadata.add_digests(&digests);
-        let leader = self.uncommitted.leader().clone();
         match self
             .uncommitted
             .commit(metadata.to_attributes()?, options)
             .await
         {
-            Ok(version) => Ok(version.map(|version| {
-                Stored::in_cache(digests, version).known_safe(leader.is_write_safe())
-            })),
+            Ok(version) => Ok(version.map(|version| Stored::in_cache(digests, version))),
             Err(error) => Err(explain(call, error).await),
         }
     }
@@ -291,7 +257,6 @@ pub(crate) async fn explain(call: &Call, error: Error) -> S3Error {
     }
     match error {
         Error::OutOfMemory(_) => no_room(call),
-        Error::NoWrite if direct::has_ticket(call) => direct::needs_bytes(),
         Error::Miss | Error::Lost { .. } => S3Error::UNAVAILABLE,
         error => error.into(),
     }

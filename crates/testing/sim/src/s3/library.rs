@@ -52,7 +52,7 @@ pub(super) async fn put(
     let bucket = bucket(gateway);
     let value = Bytes::from(bytes_of(id));
     if world.directed.is_none() && value.len() > MAX_INLINE_BYTES && chance(70) {
-        // This write opens the links to the nodes, and brings a ticket for the next.
+        // This write opens the links to the nodes.
         world.add_other_key(&format!("{BUCKET}/earlier"));
         let earlier = bucket
             .put("earlier", vec![value.clone()], &ObjectOptions::default())

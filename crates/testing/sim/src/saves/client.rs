@@ -233,7 +233,7 @@ impl Job {
         Ok(result?.etag())
     }
 
-    /// Returns the client of `gateway`. It is kept, so that its writes have tickets.
+    /// Returns the client of `gateway`. It is kept, so that its links to the nodes stay open.
     fn library(&self, gateway: SocketAddr) -> BucketClient {
         let connect = || {
             // A retry could apply a write twice, as with any S3 client.

@@ -24,7 +24,7 @@ pub(super) const SCRATCH: &str = "scratch";
 pub(super) enum Action {
     /// Writes two shards, renames a commit file into place, and deletes an earlier shard.
     Checkpoint,
-    /// Writes large values in a row, so that the library has tickets for them.
+    /// Writes large values in a row, which the library sends to the nodes itself.
     LargeFiles,
     Overwrite,
     Copy,

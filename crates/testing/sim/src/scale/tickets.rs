@@ -1,8 +1,5 @@
 //! Tests what becomes of [tickets](infinicache_wire::ticket) that are wrong, unsuitable, late or abandoned.
 
-mod front;
-mod write_back;
-
 use std::{io::Write as _, net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
@@ -12,9 +9,11 @@ use infinicache_socket::simulation::{
     links::{self, Rates},
 };
 use infinicache_wire::{
-    control::{CommitReply, Located, Opened},
+    Attributes, WriteOptions,
+    control::{CommitReply, ControlCommand, Located, Opened, TicketOptions},
     frame::Kind,
     ticket::{self, Committed, Ticket, TicketId},
+    write_back::UNFLUSHED,
 };
 use redis_protocol::resp2::types::BytesFrame;
 use tempfile::NamedTempFile;
@@ -336,4 +335,47 @@ fn units_of_an_abandoned_ticket_are_freed_by_an_abort_or_in_time() {
             assert_eq!(ask(&mut redis, "EXISTS key").await, BytesFrame::Integer(0));
         });
     }
+}
+
+#[test]
+fn ticket_writes_nothing_into_a_write_back_bucket() {
+    Tapped::run("", |cluster| async move {
+        let (client, _) = client_with_ticket(&cluster, leader_port(&cluster).await).await;
+        assert!(client.put("back/key", value()).await.is_err());
+        assert_eq!(count(&cluster.take_writes(), "TICKET"), 1);
+        assert!(!client.exists("back/key").await.unwrap());
+        sleep(SETTLE_TIME).await;
+        assert_eq!(pending_bytes(&cluster).await, 0);
+    });
+}
+
+#[test]
+fn front_of_an_older_release_gets_no_ticket_and_cannot_use_one() {
+    Tapped::run("", |cluster| async move {
+        let leader = leader_port(&cluster).await;
+        let (_client, ticket) = client_with_ticket(&cluster, leader).await;
+        let mut redis = Redis::connect(leader).await.unwrap();
+        let reply = ask(&mut redis, &format!("IC.TICKET key {SIZE}")).await;
+        assert_eq!(reply, BytesFrame::Null);
+
+        let TicketId { write, secret } = ticket.id();
+        let attributes = Attributes::new([(UNFLUSHED, "")]).unwrap();
+        let commit = ControlCommand::Commit {
+            write,
+            size: SIZE as u64,
+            write_options: WriteOptions::default(),
+            attributes: Some(attributes),
+            tickets: TicketOptions {
+                redeems: Some((secret, "cache/key".into())),
+                wants_next: true,
+            },
+        };
+        let words = commit.encode();
+        let words = Vec::from_iter(words.iter().map(|word| &word[..]));
+        let reply = redis.ask(&words).await.unwrap();
+        assert!(
+            matches!(&reply, BytesFrame::Error(text) if text.starts_with("NOWRITE")),
+            "{reply:?}"
+        );
+    });
 }

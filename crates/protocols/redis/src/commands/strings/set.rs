@@ -200,16 +200,14 @@ impl ReceivedSet {
             comparison,
         } = self.options;
         let Some(comparison) = comparison else {
-            return Ok(keyspace
-                .commit_received(self.upload, &write_options)
-                .await?);
+            return Ok(keyspace.commit(self.upload, &write_options).await?);
         };
         let held = keyspace.hold(std::slice::from_ref(&self.key)).await;
         let current = held.find(&self.key).await?;
         if !comparison.holds(&held, current.clone()).await? {
             return Ok(SetOutcome::ConditionFailed { current });
         }
-        Ok(held.commit_received(self.upload, &write_options).await?)
+        Ok(held.commit(self.upload, &write_options).await?)
     }
 }
 
