@@ -10,7 +10,10 @@ use infinicache_erasure::Code;
 use infinicache_host::watch;
 use infinicache_maintenance::Maintenance;
 use infinicache_membership::Epoch;
-use infinicache_objects::{Growth, ObjectOwner, ObjectSettings, Objects, Traffic};
+use infinicache_objects::{
+    Growth, Limits, ObjectOwner, ObjectSettings, Objects, OriginObjects, Placement, Room, Takeover,
+    Traffic,
+};
 use infinicache_pages::Pages;
 use infinicache_parking::Parking;
 use infinicache_pool::Nodes;
@@ -73,6 +76,11 @@ pub struct Cache {
 pub(crate) struct Features {
     pub(crate) nodes: Nodes,
     pub(crate) policies: Arc<Policies>,
+    pub(crate) placement: Arc<Placement>,
+    pub(crate) origins: OriginObjects,
+    pub(crate) room: Arc<Room>,
+    pub(crate) limits: Limits,
+    pub(crate) takeover: Takeover,
     pub(crate) growth: Arc<Growth>,
     pub(crate) traffic: Arc<Traffic>,
     pub(crate) pages: Pages,
@@ -118,34 +126,34 @@ impl Cache {
             buffer_bytes: settings.buffer_bytes,
             policies: policies.keys.clone(),
         };
-        let (objects, channels) = Objects::new(object_settings, nodes.clone(), owners);
+        let (objects, parts) = Objects::new(object_settings, nodes.clone(), owners);
 
         let pace = Arc::<Pace>::default();
         let pages = Pages::new(objects.budget().clone());
-        let transfers = Transfers::new(settings.buffer_bytes, nodes.clone(), &channels);
+        let transfers = Transfers::new(settings.buffer_bytes, nodes.clone(), &parts);
         let maintenance = Maintenance::new(
             objects.clone(),
             nodes.clone(),
             transfers.clone(),
-            &channels,
+            &parts,
             pace.clone(),
         );
         let parking = Parking::new(
             objects.clone(),
             nodes.clone(),
             transfers.clone(),
-            &channels,
+            &parts,
             pace,
             pages.clone(),
             settings.tier_metrics,
         );
-        let parts = ReadThroughParts {
+        let read_through_parts = ReadThroughParts {
             owner: &origins,
             nodes: nodes.clone(),
             transfers: transfers.clone(),
             parking: parking.clone(),
             pages: pages.clone(),
-            traffic: channels.traffic.clone(),
+            objects: &parts,
             collections: &policies.collections,
             written_back: policies
                 .write_back
@@ -153,9 +161,10 @@ impl Cache {
                 .map(|(bucket, _)| bucket.clone())
                 .collect(),
         };
-        let read_through = ReadThrough::new(objects.clone(), parts);
+        let read_through = ReadThrough::new(objects.clone(), read_through_parts);
         let write_back = WriteBack::new(
             objects.clone(),
+            &parts,
             backlogs,
             nodes.clone(),
             transfers.clone(),
@@ -165,8 +174,13 @@ impl Cache {
         let features = Features {
             nodes,
             policies,
-            growth: channels.growth,
-            traffic: channels.traffic,
+            placement: parts.placement,
+            origins: parts.origins,
+            room: parts.room,
+            limits: parts.limits,
+            takeover: parts.takeover,
+            growth: parts.growth,
+            traffic: parts.traffic,
             pages,
             transfers,
             maintenance,

@@ -64,10 +64,10 @@ pub(crate) async fn evict(cache: &Cache, selection: Selection) -> Result<Evicted
 /// Waits until the catalog knows the current pins, so that a pin that was just removed protects nothing.
 async fn until_pins_apply(cache: &Cache) -> Result<(), Error> {
     let deadline = clock::now() + PINS_TIMEOUT;
-    while !cache.objects.has_applied_pins() && clock::now() < deadline {
+    while !cache.features.room.has_applied_pins() && clock::now() < deadline {
         time::sleep(PINS_POLL).await;
     }
-    if cache.objects.has_unread_pins() {
+    if cache.features.room.has_unread_pins() {
         return Err(Error::Unreachable(
             "the leader is still reading the pins".into(),
         ));
@@ -116,7 +116,7 @@ fn survey(cache: &Cache, selection: &Selection) -> Contents {
     }
     let mut prefixes = PrefixSums::new(cache, selection);
     let mut models = ModelSums::new(cache, selection);
-    cache.objects.for_each(|object| {
+    cache.objects.catalog().for_each(|object| {
         if Database::of(object.key()) == Database::MIRRORS {
             models.visit(&object);
         } else {

@@ -341,7 +341,8 @@ impl Keyspace {
     /// Gives `upload` the attributes of this handle.
     async fn attach_attributes(&self, upload: Upload) -> Result<Upload, Error> {
         let (write, size, attributes) = (upload.write(), upload.size(), self.attributes.as_ref());
-        self.objects.set_attributes(write, size, attributes).await?;
+        let writes = self.objects.writes();
+        writes.set_attributes(write, size, attributes).await?;
         Ok(upload)
     }
 
@@ -487,12 +488,12 @@ impl Keyspace {
 
     /// Replaces the set of tenants, each with its optional quota in bytes.
     pub fn set_tenants(&self, tenants: PerTenant<Option<u64>>) {
-        self.objects.set_tenants(tenants);
+        self.features.limits.set_tenants(tenants);
     }
 
     /// Returns the source of key change notifications for all databases.
     pub fn key_changes(&self) -> KeyChanges {
-        self.objects.key_changes().clone()
+        self.objects.catalog().key_changes().clone()
     }
 
     /// Returns the number of unexpired keys in the selected database.

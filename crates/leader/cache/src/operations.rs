@@ -40,13 +40,13 @@ impl Cache {
     /// Returns whether `chunk` belongs to an open write and is placed on `member`. If so, resets
     /// the write's idle timer.
     pub fn admit_unit(&self, chunk: ChunkId, member: MemberId) -> bool {
-        self.objects.admit_unit(chunk, member)
+        self.objects.writes().admit_unit(chunk, member)
     }
 
     /// Keeps open writes and read leases alive when their connections close, so that the next
     /// leader can adopt them.
     pub fn begin_handover(&self) {
-        self.objects.begin_handover();
+        self.objects.writes().begin_handover();
     }
 
     /// Returns whether this proxy, and every proxy that could take over from it, can recover labels
@@ -58,22 +58,22 @@ impl Cache {
 
     /// Returns how many bytes of large values fit once the pool has grown to its maximum.
     pub fn max_room(&self) -> u64 {
-        self.objects.max_room()
+        self.features.room.max_room()
     }
 
     /// Starts all nodes that `bytes` of further values like `key` need, without waiting for them.
     pub fn expect_bytes(&self, key: &[u8], bytes: u64) {
-        self.objects.expect_bytes(key, bytes);
+        self.features.room.expect_bytes(key, bytes);
     }
 
     /// Like [`Self::expect_bytes`], and waits for as long as those nodes keep arriving.
     pub async fn until_grown_for(&self, key: &[u8], bytes: u64) {
-        self.objects.until_grown_for(key, bytes).await;
+        self.features.room.until_grown_for(key, bytes).await;
     }
 
     /// Returns whether further nodes may start on further hosts, and so allow a wider code.
     pub fn may_gain_hosts(&self) -> bool {
-        self.objects.may_gain_hosts()
+        self.features.room.may_gain_hosts()
     }
 
     /// Wakes nodes if none is awake, waits as long as a write would, and returns whether one is awake.
@@ -83,27 +83,28 @@ impl Cache {
 
     /// Returns how much must stay on the nodes, and how much may. Also updates the limit on writes.
     pub fn kept(&self) -> KeptReport {
-        self.objects.kept()
+        self.features.room.kept()
     }
 
     /// Replaces the set of pinned keys.
     pub fn set_pinned(&self, pinned: Pinned) {
-        self.objects.set_pinned(pinned);
+        self.features.room.set_pinned(pinned);
     }
 
     /// Returns the version of the list of pins, if there is one. Does not count as a use of the cache.
     pub fn pins_version(&self) -> Option<Version> {
-        self.objects.pins_version()
+        self.features.room.pins_version()
     }
 
     /// Returns whether the pages of `key` in `database` are pinned.
     pub fn is_pinned(&self, database: Database, key: &[u8]) -> bool {
-        self.objects.is_pinned(&database.encode(key))
+        self.objects.retention().is_pinned(&database.encode(key))
     }
 
     /// Returns the smallest quota that applies to `key` in `database`.
     pub fn quota_of(&self, database: Database, key: &[u8]) -> Option<u64> {
-        Some(self.objects.smallest_quota(&database.encode(key))?.0)
+        let (bytes, _) = self.features.limits.smallest_quota(&database.encode(key))?;
+        Some(bytes)
     }
 
     /// Waits for the pages of an origin's object that are being stored or restored. Returns whether all

@@ -414,9 +414,10 @@ async fn recover_from_view(
         .reduce(|one, other| Some(one?.max(other?)))
         .flatten();
     let removed = removed.filter(|_| lost == 0);
-    cache.objects.begin_term(epoch, removed, &state.superseded);
+    let takeover = &cache.features.takeover;
+    takeover.begin_term(epoch, removed, &state.superseded);
     let (adopting, recovered) = (cache.clone(), state.recovered);
-    let degraded = run_blocking(move || adopting.objects.adopt(recovered)).await;
+    let degraded = run_blocking(move || adopting.features.takeover.adopt(recovered)).await;
     // If a member was lost during recovery, its chunks were not in the catalog yet when the loss
     // was handled, so handle it again.
     let present: BTreeSet<MemberId> = nodes
@@ -429,9 +430,9 @@ async fn recover_from_view(
         .iter()
         .filter(|member| !present.contains(&member.id))
     {
-        cache.objects.lose_member(gone.id);
+        takeover.lose_member(gone.id);
     }
-    cache.objects.free_leftovers(&state.obsolete, state.orphans);
+    takeover.free_leftovers(&state.obsolete, state.orphans);
     let recovered = Recovered {
         objects: found,
         degraded,

@@ -26,7 +26,7 @@ impl Cache {
     pub fn room_cost(&self, is_pinned: bool) -> RoomCost<'_> {
         RoomCost {
             objects: &self.objects,
-            code: self.objects.kept_code(),
+            code: self.features.room.kept_code(),
             is_pinned,
         }
     }

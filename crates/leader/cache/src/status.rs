@@ -68,7 +68,7 @@ impl Cache {
     pub fn report(&self) -> CacheReport {
         let (hits, misses) = self.features.traffic.reads();
         let (origins, collections) = self.features.read_through.report();
-        let mut kept_size = self.objects.kept_size();
+        let mut kept_size = self.features.room.kept_size();
         self.features.write_back.add_kept_size(&mut kept_size);
         let kept = self.kept();
         let nodes = self.features.nodes.availability().status();
@@ -77,8 +77,8 @@ impl Cache {
                 .iter()
                 .filter(|node| node.member.is_some() && node.class.is_memory())
         };
-        let all = self.objects.tally(&Prefix::default());
-        let last_eviction = self.objects.since_last_eviction();
+        let all = self.objects.catalog().tally(&Prefix::default());
+        let last_eviction = self.features.room.since_last_eviction();
         let mut report = CacheReport {
             closed: self.closed_reason(),
             objects: all.keys_with_hidden(),
@@ -99,7 +99,8 @@ impl Cache {
             capacity_bytes: awake().map(|node| node.capacity).sum(),
             used_bytes: awake().map(|node| node.used).sum(),
             total_capacity_bytes: self
-                .objects
+                .features
+                .room
                 .class_capacity(NodeClass::Memory, self.objects.settings().presumed_capacity),
             evicted_objects: self.objects.removals("evicted"),
             released: released(self),
@@ -134,7 +135,7 @@ impl Cache {
     /// Returns usage statistics.
     pub fn usage(&self) -> Usage {
         let nodes = &self.features.nodes;
-        let all = self.objects.tally(&Prefix::default());
+        let all = self.objects.catalog().tally(&Prefix::default());
         let states = nodes.list().states();
         let count = |state| states.iter().filter(|it| **it == state).count() as u64;
         let members = nodes.members().all();
@@ -152,9 +153,9 @@ impl Cache {
             expired: self.objects.removals("expired"),
             evicted: self.objects.removals("evicted"),
             databases: all.databases,
-            memory_limit: self.objects.memory_limit(),
+            memory_limit: self.features.limits.memory_limit(),
             used_bytes: in_memory.map(|member| member.memory.used()).sum(),
-            capacity_bytes: self.objects.class_capacity(NodeClass::Memory, 0),
+            capacity_bytes: self.features.room.class_capacity(NodeClass::Memory, 0),
             nodes: [
                 NodeState::Active,
                 NodeState::Asleep,
@@ -175,12 +176,13 @@ impl Cache {
 
     /// Returns the usage and quota of each tenant.
     pub fn tenants(&self) -> Vec<TenantUsage> {
-        self.objects.tenants()
+        self.features.limits.tenants()
     }
 
     /// Returns the number of keys in all databases, including the hidden ones.
     pub fn key_count(&self) -> u64 {
-        self.objects.tally(&Prefix::default()).keys_with_hidden()
+        let all = self.objects.catalog().tally(&Prefix::default());
+        all.keys_with_hidden()
     }
 
     /// Returns the policies, which follow their file.
@@ -195,12 +197,12 @@ impl Cache {
 
     /// Limits the total size of values. Without a limit, the nodes' capacity applies.
     pub fn set_memory_limit(&self, bytes: Option<u64>) {
-        self.objects.set_memory_limit(bytes);
+        self.features.limits.set_memory_limit(bytes);
     }
 
     /// Returns whether the memory limit is too low for any value.
     pub fn rejects_all_writes(&self) -> bool {
-        self.objects.rejects_all_writes()
+        self.features.limits.rejects_all_writes()
     }
 
     /// Counts reads that a protocol has served.

@@ -100,7 +100,7 @@ async fn evacuate(cache: &Maintenance, object: &Arc<Object>) -> Result<u64, Erro
             continue;
         };
         let target = target(cache, object, &source).await;
-        if let Some(promise) = cache.objects.promise(object)
+        if let Some(promise) = cache.placement.promise(object)
             && !fail_point("drain_keeps_protection")
             && Box::pin(rewrite_instead(
                 cache,
@@ -160,7 +160,7 @@ fn evict_if_shrinking(cache: &Maintenance, object: &Arc<Object>, source: &Member
         && !is_kept(cache, object)
         && !fail_point("shrinking_evicts")
         && check_may_evict(cache, source.class).is_ok()
-        && cache.objects.evict(object)
+        && cache.chunks.evict(object)
 }
 
 /// Re-encodes an unflushed write if the chunk on `source` has no `target` that keeps its `promise`.
@@ -190,7 +190,7 @@ async fn rewrite_instead(
         let text = "an unflushed write needs the surplus node";
         return Err(Error::Unreachable(text.into()));
     }
-    let attainable = cache.objects.attainable(source.class);
+    let attainable = cache.placement.attainable(source.class);
     let has_time = source.memory.used() <= MAX_REWRITE_BYTES / code.data() as u64;
     let is_better = attainable.nodes >= promise.nodes
         && (target.is_none() || attainable.survives_host && has_time);
@@ -228,7 +228,7 @@ pub(crate) async fn move_chunk(
     let reply = copy(cache, object, index, source, &target).await;
     if object.is_dead() {
         cache
-            .objects
+            .chunks
             .register_or_free(object, index, &target, false)
             .await;
         return Ok(None);
@@ -237,7 +237,7 @@ pub(crate) async fn move_chunk(
         Reply::Done { .. } => (
             "direct",
             cache
-                .objects
+                .chunks
                 .register_or_free(object, index, &target, true)
                 .await,
         ),
@@ -286,7 +286,7 @@ async fn place(
     let taken = taken_nodes(&holders(cache, object));
     let parity = object.code().parity();
     let placed = cache
-        .objects
+        .placement
         .place(source.class, 1, parity, &taken, avoided)
         .await?;
     let target = placed.into_iter().next();
@@ -294,7 +294,8 @@ async fn place(
 }
 
 fn is_kept(cache: &Maintenance, object: &Object) -> bool {
-    cache.objects.worth(object) == Worth::Kept || cache.objects.promise(object).is_some()
+    cache.objects.retention().worth(object) == Worth::Kept
+        || cache.placement.promise(object).is_some()
 }
 
 /// Reserves space on `target`. Evicts other objects only if `object` is never evicted or was used recently.
@@ -305,7 +306,7 @@ async fn reserve_capacity(
     target: &Arc<Member>,
 ) -> Result<(), Error> {
     let bytes = object.footprint(index);
-    if cache.objects.reserve_free(slice::from_ref(target), bytes) {
+    if cache.chunks.reserve_free(slice::from_ref(target), bytes) {
         return Ok(());
     }
     if !object.reference_bit().is_set() && !is_kept(cache, object) {
@@ -313,7 +314,7 @@ async fn reserve_capacity(
         return Err(Error::OutOfMemory(text.into()));
     }
     let share = Share::whole(target.clone(), bytes);
-    cache.objects.reserve_for_object(object, &[share]).await
+    cache.chunks.reserve_for_object(object, &[share]).await
 }
 
 /// Asks `source` to copy its chunk directly to `target`.

@@ -9,12 +9,12 @@ use crate::maintenance::Maintenance;
 
 pub(crate) fn maintenance(node: &OneNode) -> Maintenance {
     let nodes = &node.pool.nodes;
-    let transfers = Transfers::new(1 << 20, nodes.clone(), &node.channels);
+    let transfers = Transfers::new(1 << 20, nodes.clone(), &node.parts);
     Maintenance::new(
         node.cache.clone(),
         nodes.clone(),
         transfers,
-        &node.channels,
+        &node.parts,
         Arc::default(),
     )
 }

@@ -2,7 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use infinicache_objects::{Channels, Damage, Growth, Object, Objects, Traffic};
+use infinicache_objects::{
+    ChunkRepair, Damage, Growth, Object, ObjectParts, Objects, Placement, Traffic,
+};
 use infinicache_pool::Nodes;
 use infinicache_transfers::{Pace, Rate, Transfers};
 use infinicache_wire::cache_report::{CacheReport, TransferReport};
@@ -14,6 +16,8 @@ use crate::{metrics::MaintenanceMetrics, repair_queue::RepairQueue};
 #[derive(Clone)]
 pub struct Maintenance {
     pub(crate) objects: Objects,
+    pub(crate) placement: Arc<Placement>,
+    pub(crate) chunks: ChunkRepair,
     pub(crate) nodes: Nodes,
     pub(crate) transfers: Transfers,
     pub(crate) growth: Arc<Growth>,
@@ -38,15 +42,17 @@ impl Maintenance {
         objects: Objects,
         nodes: Nodes,
         transfers: Transfers,
-        channels: &Channels,
+        parts: &ObjectParts,
         pace: Arc<Pace>,
     ) -> Self {
         Self {
             objects,
+            placement: parts.placement.clone(),
+            chunks: parts.chunks.clone(),
             nodes,
             transfers,
-            growth: channels.growth.clone(),
-            traffic: channels.traffic.clone(),
+            growth: parts.growth.clone(),
+            traffic: parts.traffic.clone(),
             pace,
             repairs: Arc::default(),
             metrics: Arc::default(),

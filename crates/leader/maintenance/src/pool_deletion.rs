@@ -24,7 +24,7 @@ const GRACE: Duration = Duration::from_secs(30);
 pub(crate) async fn run(cache: Maintenance, duties: Duties) {
     loop {
         time::sleep(clock::until_tick(TICK)).await;
-        let all = cache.objects.tally(&Prefix::default());
+        let all = cache.objects.catalog().tally(&Prefix::default());
         let objects = all.on_nodes;
         let is_deleted = cache.nodes.platform().empty_for() >= GRACE;
         // A proxy that is not the leader must not free chunks that another leader may need.
@@ -36,7 +36,7 @@ pub(crate) async fn run(cache: Maintenance, duties: Duties) {
             continue;
         }
         info!(objects, "all nodes were deleted; releasing their chunks");
-        cache.objects.for_each(|object| {
+        cache.objects.catalog().for_each(|object| {
             if object.residence.is_backed_up() {
                 cache.objects.park(&object);
             } else {

@@ -62,7 +62,7 @@ pub(crate) async fn run(cache: Maintenance, queue: Arc<RepairQueue>, limiter: Op
             .as_ref()
             .filter(|_| cache.objects.check_open().is_ok())
         {
-            for class in cache.objects.classes() {
+            for class in cache.placement.classes() {
                 let needed = needed.filter(|_| class.is_memory()).unwrap_or(0);
                 let throttle = limiter.begin();
                 let mut balance = Balance::of(&cache, class, needed);
@@ -244,7 +244,7 @@ impl Balance {
         let is_better = |target: &Member| self.improves(source, target, bytes);
         let target =
             cache
-                .objects
+                .placement
                 .choose(&candidates, is_better, &others, object.code().parity())?;
         Some(Move {
             index,
@@ -264,7 +264,7 @@ impl Balance {
         let _claim = queue.claim(&object)?;
         let it = self.plan(cache, &object)?;
         let targets = std::slice::from_ref(it.target);
-        if !cache.objects.reserve_free(targets, it.bytes) {
+        if !cache.chunks.reserve_free(targets, it.bytes) {
             return None;
         }
         let moving = move_chunk(cache, &object, it.index, it.source, it.target.clone());

@@ -116,10 +116,11 @@ impl<'a> Codes<'a> {
         let is_in_memory = object.residence.level_on_nodes() == Some(NodeClass::Memory.level());
         let full = is_in_memory.then(|| {
             self.cache
-                .objects
+                .placement
                 .full_code(object.object_key(), Some(object.stored_size()))
         })?;
-        Some(match self.cache.objects.must_survive(object.object_key()) {
+        let survive = self.cache.placement.must_survive(object.object_key());
+        Some(match survive {
             Survive::Host => self.hosts.code(full).unwrap_or(full),
             Survive::Nodes => full,
         })
@@ -132,7 +133,7 @@ impl<'a> Codes<'a> {
         let code = object.code();
         (code.data() < wanted.data() || code.width() > self.width.max(wanted.width()))
             && wanted.width() <= self.nodes
-            && !self.cache.objects.is_flushed(object)
+            && !self.cache.objects.catalog().is_flushed(object)
     }
 }
 
@@ -172,7 +173,7 @@ fn survey(cache: &Maintenance, percent: u64) -> Survey {
     // The bytes that each width would take, or `None` if some value does not fit it.
     let mut steps: Vec<_> = widths.steps().map(|width| (width, Some(0))).collect();
     let (mut widest, mut has_outdated) = (0, false);
-    cache.objects.for_each(|object| {
+    cache.objects.catalog().for_each(|object| {
         let Some(full) = codes.full(&object) else {
             return;
         };

@@ -78,8 +78,8 @@ pub(crate) async fn run(
 fn is_too_wide(cache: &Maintenance, object: &Object, reencode_after: Duration) -> bool {
     let (class, width) = (cache.objects.class_of(object), object.code().width());
     // An unflushed write has no other copy, so it does not wait for failing nodes to return.
-    if let Some(promise) = cache.objects.promise(object)
-        && (promise.nodes + 1..width).contains(&cache.objects.healthy_nodes(class))
+    if let Some(promise) = cache.placement.promise(object)
+        && (promise.nodes + 1..width).contains(&cache.placement.healthy_nodes(class))
     {
         return true;
     }
@@ -94,16 +94,16 @@ fn gains_parity(cache: &Maintenance, object: &Object) -> bool {
     let class = cache.objects.class_of(object);
     let code = || {
         cache
-            .objects
+            .placement
             .code_for(object.object_key(), class, Some(object.stored_size()))
     };
-    cache.objects.has_reduced_parity(object)
+    cache.chunks.has_reduced_parity(object)
         && code().is_ok_and(|code| code.parity() > object.code().parity())
 }
 
 /// Fails if an object has reduced parity, which keeps it queued until there are enough nodes.
 fn has_all_parity(cache: &Maintenance, object: &Object) -> Result<(), Error> {
-    if cache.objects.has_reduced_parity(object) {
+    if cache.chunks.has_reduced_parity(object) {
         return Err(Error::Unreachable("too few nodes for full parity".into()));
     }
     Ok(())
@@ -118,24 +118,25 @@ fn has_all_parity(cache: &Maintenance, object: &Object) -> Result<(), Error> {
 pub(crate) async fn reencode(cache: &Maintenance, object: &Arc<Object>) -> Result<usize, Error> {
     let (code, size) = (object.code(), object.stored_size());
     let mut class = cache.objects.class_of(object);
-    let is_safer_in_memory = cache.objects.promise(object).is_some_and(|promise| {
-        let suffices = |class| cache.objects.attainable(class).shortfall(promise).is_none();
+    let is_safer_in_memory = cache.placement.promise(object).is_some_and(|promise| {
+        let placement = &cache.placement;
+        let suffices = |class| placement.attainable(class).shortfall(promise).is_none();
         !suffices(class) && suffices(NodeClass::Memory)
     });
     if is_safer_in_memory {
         class = NodeClass::Memory;
     } else if cache
-        .objects
+        .placement
         .code_for(object.object_key(), class, Some(size))
         .is_err()
     {
         class = NodeClass::Memory;
         let new_code = cache
-            .objects
+            .placement
             .code_for(object.object_key(), class, Some(size))?;
         let may_stay = object.reference_bit().is_set()
-            || cache.objects.worth(object) == Worth::Kept
-            || cache.objects.has_free_space(
+            || cache.objects.retention().worth(object) == Worth::Kept
+            || cache.placement.has_free_space(
                 class,
                 new_code.width(),
                 size / new_code.data() as u64 + 1,
@@ -214,18 +215,18 @@ async fn repair(cache: &Maintenance, object: &Arc<Object>) -> Result<usize, Erro
     let (class, excluded) = (cache.objects.class_of(object), taken_nodes(&holders));
     if !class.is_memory() {
         // Fail early, so that an unresponsive class does not delay repairs of values in memory.
-        cache.objects.code_for(object.object_key(), class, None)?;
+        cache.placement.code_for(object.object_key(), class, None)?;
     }
     // If there are too few targets, repair some chunks now rather than all of them later.
     let mut targets = cache
-        .objects
+        .placement
         .place(class, missing.len(), object.code().parity(), &excluded, &[])
         .await;
     let mut count = missing.len();
     while targets.is_err() && count > 1 {
         count -= 1;
         targets = cache
-            .objects
+            .placement
             .place(class, count, object.code().parity(), &excluded, &[])
             .await;
     }
@@ -238,7 +239,7 @@ async fn repair(cache: &Maintenance, object: &Arc<Object>) -> Result<usize, Erro
     if !shares.iter().all(Share::is_free) {
         check_may_evict(cache, class)?;
     }
-    cache.objects.reserve_for_object(object, &shares).await?;
+    cache.chunks.reserve_for_object(object, &shares).await?;
     let registered = rebuild_chunks(cache, object, targets).await?;
     let geometry = ObjectRef(object.clone()).geometry();
     for index in &registered {
@@ -276,7 +277,7 @@ pub(crate) async fn rebuild_chunks(
     let mut registered = Vec::new();
     for (index, target) in targets {
         if cache
-            .objects
+            .chunks
             .register_or_free(object, index, &target, !failed.contains(&index))
             .await
         {
@@ -347,7 +348,7 @@ mod tests {
             services: [(address.name, service)].into(),
             ..Observation::default()
         });
-        node.channels.growth.complete_startup();
+        node.parts.growth.complete_startup();
         let member = node.pool.awake().await;
         member.memory.allocate(member.memory.free());
         node.insert(node.object_of(b"bystander", 2, 1 << 20));

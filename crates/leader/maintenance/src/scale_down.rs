@@ -119,7 +119,7 @@ impl ClassSize {
 /// Returns the number of nodes that the widest object in `class` needs.
 fn widest(cache: &Maintenance, class: NodeClass) -> usize {
     let mut widest = 0;
-    cache.objects.for_each(|object| {
+    cache.objects.catalog().for_each(|object| {
         if object.residence.level_on_nodes() == Some(class.level()) {
             widest = widest.max(object.code().width());
         }

@@ -31,7 +31,7 @@ impl Scan {
         let mut start = Some(self.slot).filter(|&slot| slot > 0);
         let mut end = usize::MAX;
         loop {
-            let (objects, next) = all.walk(&Prefix::default(), self.slot, STEP);
+            let (objects, next) = all.catalog().walk(&Prefix::default(), self.slot, STEP);
             for object in objects {
                 let Some(cost) = cost(&object) else { continue };
                 batch.push(Arc::downgrade(&object));

@@ -54,7 +54,7 @@ pub(crate) async fn run(cache: Maintenance, rate: Rate) {
         while let Some(slot) = from
             && cache.objects.check_open().is_ok()
         {
-            let (objects, next) = cache.objects.walk_weak(slot, BATCH);
+            let (objects, next) = cache.objects.catalog().walk_weak(slot, BATCH);
             let total = cache.pace.yielding(rate);
             let parallel = (total / OBJECT_RATE).clamp(1, BATCH as u64);
             let cache = &cache;

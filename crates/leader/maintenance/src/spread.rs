@@ -58,7 +58,7 @@ async fn survey(cache: &Maintenance) {
         }
         let all = cache.clone();
         // This visits every object, so it must not run on a thread that serves clients.
-        let _ = task::spawn_blocking(move || all.objects.survey_hosts()).await;
+        let _ = task::spawn_blocking(move || all.chunks.survey_hosts()).await;
         surveyed = hosts;
         due = clock::now() + SURVEY_EVERY;
     }
@@ -69,7 +69,7 @@ async fn improve(cache: &Maintenance, limiter: &RateLimiter) {
     let mut idle_rounds = Some(0);
     loop {
         time::sleep(idle_rounds.map_or(Duration::ZERO, |rounds| IDLE.wait(rounds))).await;
-        if cache.objects.host_tolerance() != Tolerance::AtLeast(0)
+        if cache.chunks.host_tolerance() != Tolerance::AtLeast(0)
             || cache.objects.check_open().is_err()
         {
             idle_rounds = Some(0);
@@ -77,7 +77,7 @@ async fn improve(cache: &Maintenance, limiter: &RateLimiter) {
         }
         let throttle = limiter.begin();
         let mut bytes = 0;
-        for class in cache.objects.classes() {
+        for class in cache.placement.classes() {
             bytes += improve_batch(cache, class, scans.entry(class).or_default()).await;
         }
         throttle.throttle(bytes).await;
@@ -103,7 +103,7 @@ async fn improve_batch(cache: &Maintenance, class: NodeClass, scan: &mut Scan) -
         let is_due = is_possible
             && object.residence.level() == class.level()
             && !object.is_degraded()
-            && cache.objects.host_losses(object) == Some(0);
+            && cache.chunks.host_losses(object) == Some(0);
         is_due.then(|| object.stored_size())
     };
     let mut bytes = 0;
@@ -128,7 +128,7 @@ async fn improve_one(
     let Some(_claim) = cache.repairs.claim(object) else {
         return Ok(0);
     };
-    if located_holders(cache, object).is_none() || cache.objects.host_losses(object) != Some(0) {
+    if located_holders(cache, object).is_none() || cache.chunks.host_losses(object) != Some(0) {
         return Ok(0);
     }
     let moved = move_crowded_chunk(cache, class, object).await?;
@@ -136,7 +136,7 @@ async fn improve_one(
         return Ok(moved);
     }
     let full = cache
-        .objects
+        .placement
         .full_code(object.object_key(), Some(object.stored_size()));
     let would_survive = AwakeHosts::of(&cache.nodes, class).code(full).is_some();
     if would_survive
@@ -152,7 +152,7 @@ async fn improve_one(
 }
 
 fn must_survive_host(cache: &Maintenance, object: &Object) -> bool {
-    cache.objects.must_survive(object.object_key()) == Survive::Host
+    cache.placement.must_survive(object.object_key()) == Survive::Host
         && !fail_point("protection_is_restored")
 }
 
@@ -194,7 +194,7 @@ pub(crate) async fn move_crowded_chunk(
             .members()
             .filter(is_suitable)
             .max_by_key(|it| it.memory.free())
-        && cache.objects.reserve_free(slice::from_ref(target), bytes)
+        && cache.chunks.reserve_free(slice::from_ref(target), bytes)
     {
         let moved = move_chunk(cache, object, index, &holders[index], target.clone()).await?;
         if moved.is_some() {
@@ -211,8 +211,8 @@ impl Maintenance {
     #[boxed]
     pub async fn restore_promise(&self, object: Weak<Object>) -> Result<bool, Error> {
         let is_due = |object: &Arc<Object>| {
-            self.objects.promise(object).is_some()
-                && self.objects.host_losses(object) == Some(0)
+            self.placement.promise(object).is_some()
+                && self.chunks.host_losses(object) == Some(0)
                 && located_holders(self, object).is_some()
                 && !fail_point("protection_is_restored")
         };
@@ -223,7 +223,7 @@ impl Maintenance {
             return Ok(false);
         };
         let class = self.objects.class_of(&object);
-        let has_hosts = |class| self.objects.attainable(class).survives_host;
+        let has_hosts = |class| self.placement.attainable(class).survives_host;
         if !has_hosts(class) && !has_hosts(NodeClass::Memory) {
             return Ok(false);
         }
@@ -233,6 +233,6 @@ impl Maintenance {
         reencode(self, &object).await?;
         // The nodes that were woken for it may have started on the same host.
         let copy = self.objects.stored(object.key());
-        Ok(copy.is_none_or(|copy| self.objects.host_losses(&copy) != Some(0)))
+        Ok(copy.is_none_or(|copy| self.chunks.host_losses(&copy) != Some(0)))
     }
 }

@@ -4,6 +4,10 @@
 //! feature that is built on it: a feature says what its objects need through [`ObjectOwner`]. It leaves the encoding of
 //! keys to `infinicache-keys`, waking nodes and membership to `infinicache-pool`, and moving bytes to `infinicache-engine`.
 //!
+//! Requests use [`Objects`], which carries their key locks and lends the [`Catalog`], the open [`Writes`] and the
+//! [`ReadLeases`]. Each feature keeps those of the [`ObjectParts`] that it needs: [`Placement`], [`ChunkRepair`],
+//! [`Tiering`], [`OriginObjects`], [`Room`], [`Limits`] and [`Takeover`].
+//!
 //! In reading order:
 //!
 //! - `object`: one object, and the lists and records that it refers to;
@@ -21,14 +25,12 @@ mod capacity;
 pub mod fixture;
 mod gc_queue;
 mod hosts;
-
 mod metadata;
 mod metrics;
 mod object;
 mod objects;
 mod owner;
 mod policies;
-
 mod traffic;
 
 pub use infinicache_keys::{
@@ -58,6 +60,7 @@ pub use crate::{
     },
     metadata::{
         catalog::{
+            Catalog,
             retention::{Pinned, Retention, Worth},
             ring::recency::Scope,
             tally::{KeyCount, Tally},
@@ -65,6 +68,7 @@ pub use crate::{
         key_changes::{self, Change, KeyChanges},
         key_leases::{KEY_LEASE_TIME, KeyLeases, LeaseRequest},
         promise::Promise,
+        read_leases::ReadLeases,
     },
     object::{
         Content, Extent, ExtentList, Object, ObjectRef, OriginRecord, Slice, WritePath, Written,
@@ -74,10 +78,22 @@ pub use crate::{
         reference_bit::next_stamp,
     },
     objects::{
-        Channels, Closed, ObjectSettings, Objects, housekeeping::Damage, limits::TenantUsage,
-        object_reader::ObjectReader, open::Migration, placement::Survive,
-        reconcile::fetch_inventory_page, stored_extents::StoredExtent, tickets::TicketPlan,
-        value_reader::ValueReader, writing::belongs_to_origin,
+        Closed, ObjectParts, ObjectSettings, Objects,
+        chunk_repair::ChunkRepair,
+        housekeeping::Damage,
+        kept::Room,
+        limits::{Limits, TenantUsage},
+        object_reader::ObjectReader,
+        open::{Migration, Writes},
+        origin_objects::OriginObjects,
+        placement::{Placement, Survive},
+        reconcile::fetch_inventory_page,
+        recovered::Takeover,
+        stored_extents::StoredExtent,
+        tickets::TicketPlan,
+        tiering::Tiering,
+        value_reader::ValueReader,
+        writing::belongs_to_origin,
     },
     owner::{Deleted, ObjectOwner, Recovery},
     policies::{KeyPolicies, PolicyDefaults},

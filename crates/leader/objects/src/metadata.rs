@@ -17,7 +17,7 @@ pub(crate) mod key_leases;
 pub(crate) mod key_locks;
 pub(crate) mod promise;
 pub(crate) mod quotas;
-mod read_leases;
+pub(crate) mod read_leases;
 mod removals;
 pub(crate) mod tombstones;
 pub(crate) mod uploads;

@@ -3,8 +3,7 @@
 //! Finding and reading:
 //!
 //! - [`lookup`], [`locks`]: find, list, watch and lock keys;
-//! - [`value_reader`], [`object_reader`]: read a value; [`stored_extents`], [`cached_ranges`]: find its bytes;
-//! - [`remote_reads`]: keeps it for a reader in another process.
+//! - [`value_reader`], [`object_reader`]: read a value; [`stored_extents`]: finds its bytes.
 //!
 //! Writing:
 //!
@@ -16,25 +15,29 @@
 //! - [`listed`], [`compose`], [`pieces`]: values that are lists of extents;
 //! - [`duplicate`]: copies a value on its members; [`handover`]: commits what a front has sent.
 //!
-//! Limits: [`limits`] for quotas; [`kept`] and [`kept_room`] for what is never evicted.
-//!
 //! Removing:
 //!
 //! - [`delete`], [`quorum_call`]: delete objects on the nodes, and remove unresponsive members;
 //! - [`removal`]: evicts and parks; [`flush`]: removes all values of a database or a tenant;
 //! - [`housekeeping`], [`extent_collection`]: the background loops.
 //!
-//! Membership changes and recovery:
+//! Membership changes:
 //!
-//! - [`locations`], [`chunk_holders`]: follow chunks as members drain, are lost or get rebuilt ones;
-//! - [`outside`]: backups, parked values and the heads of origins' objects;
+//! - [`chunk_holders`]: follows chunks as members drain, are lost or get rebuilt ones;
 //! - [`peers`]: limits label formats to those that every proxy can recover;
-//! - [`reconcile`]: brings a member that missed changes in line with the metadata;
+//! - [`reconcile`]: brings a member that missed changes in line with the metadata.
+//!
+//! The [`ObjectParts`], for the features:
+//!
+//! - [`chunk_repair`]: repairs and moves chunks; [`tiering`]: records backups;
+//! - [`origin_objects`], [`cached_ranges`]: the heads and the cached bytes of origins' objects;
+//! - [`limits`]: quotas; [`kept`], [`kept_room`]: capacity, and what is never evicted;
 //! - [`recovered`], [`recovered_internal`]: adopt the objects that a new leader finds.
 
 mod attributes;
 mod cached_ranges;
 mod chunk_holders;
+pub(crate) mod chunk_repair;
 mod commit;
 mod compose;
 mod copies;
@@ -48,17 +51,16 @@ mod flush;
 mod handover;
 pub(crate) mod housekeeping;
 mod issued_tickets;
-mod kept;
+pub(crate) mod kept;
 mod kept_room;
 pub(crate) mod limits;
 mod listed;
-mod locations;
 mod locks;
 pub(crate) mod lookup;
 mod metered_source;
 pub(crate) mod object_reader;
 pub(crate) mod open;
-mod outside;
+pub(crate) mod origin_objects;
 mod peers;
 mod pieces;
 pub(crate) mod placement;
@@ -66,19 +68,17 @@ mod placement_group;
 mod pool;
 mod quorum_call;
 pub(crate) mod reconcile;
-mod recovered;
+pub(crate) mod recovered;
 mod recovered_internal;
-mod remote_reads;
 mod removal;
 mod reservation;
 mod room;
 mod small;
 mod status;
 pub(crate) mod stored_extents;
-
 pub(crate) mod tickets;
+pub(crate) mod tiering;
 pub(crate) mod value_reader;
-
 pub(crate) mod writing;
 
 use std::{
@@ -98,14 +98,20 @@ use infinicache_wire::{Request, Version, control::ProxyStatus};
 
 use self::{
     chunk_holders::ChunkHolders,
+    chunk_repair::ChunkRepair,
     commit::Commits,
     delete::{ChunkDisposal, Deletes},
+    kept::Room,
+    limits::Limits,
     metered_source::MeteredSource,
     open::{Migration, Writes},
+    origin_objects::OriginObjects,
     placement::{Placement, PlacementPolicy},
     quorum_call::QuorumCaller,
     reconcile::Reconciler,
+    recovered::Takeover,
     reservation::Reservations,
+    tiering::Tiering,
 };
 use crate::{
     capacity::{
@@ -117,8 +123,8 @@ use crate::{
     },
     gc_queue::GcQueue,
     metadata::{
-        Metadata, key_changes::Change, key_leases::KeyLeases, key_locks::HeldKeys,
-        tombstones::Tombstones,
+        Metadata, catalog::Catalog, key_changes::Change, key_leases::KeyLeases,
+        key_locks::HeldKeys, read_leases::ReadLeases, tombstones::Tombstones,
     },
     metrics::Metrics,
     object::{Object, ObjectRef},
@@ -167,8 +173,22 @@ pub struct ObjectSettings {
     pub buffer_bytes: usize,
 }
 
-/// The state that writes share with background tasks. Each feature gets the parts that it needs.
-pub struct Channels {
+/// The parts of the objects that only some features need. Each feature keeps its own. None of them holds a key lock.
+pub struct ObjectParts {
+    /// The choice of classes, codes and members.
+    pub placement: Arc<Placement>,
+    /// The repair and the moves of chunks, for maintenance.
+    pub chunks: ChunkRepair,
+    /// Backups and demotion, for parking.
+    pub tiering: Tiering,
+    /// The objects of origins, for read-through.
+    pub origins: OriginObjects,
+    /// The capacity of the pool, for admission and pins.
+    pub room: Arc<Room>,
+    /// The quotas.
+    pub limits: Limits,
+    /// The adoption of recovered objects, for a new leader.
+    pub takeover: Takeover,
     /// The size of the pool, and the writes that wait for it to grow.
     pub growth: Arc<Growth>,
     /// The writes that wait for cold values to move to a slower class.
@@ -179,7 +199,61 @@ pub struct Channels {
     pub traffic: Arc<Traffic>,
 }
 
-/// A handle to the objects of one leader term, which may hold key locks. Clones share both.
+impl ObjectParts {
+    fn new(
+        settings: &ObjectSettings,
+        nodes: &Nodes,
+        writes: &Writes,
+        holders: &ChunkHolders,
+    ) -> Self {
+        let metadata = &holders.metadata;
+        let reservations = &writes.reservations;
+        Self {
+            placement: writes.placement.clone(),
+            chunks: ChunkRepair {
+                holders: holders.clone(),
+                reservations: reservations.clone(),
+            },
+            tiering: Tiering {
+                metadata: metadata.clone(),
+                clock: nodes.clock().clone(),
+                deletes: writes.deletes.clone(),
+                open: writes.open.clone(),
+                reservations: reservations.clone(),
+            },
+            origins: OriginObjects {
+                metadata: metadata.clone(),
+                deletes: writes.deletes.clone(),
+                open: writes.open.clone(),
+            },
+            room: Arc::new(Room {
+                metadata: metadata.clone(),
+                nodes: nodes.clone(),
+                placement: writes.placement.clone(),
+                growth: writes.growth.clone(),
+                reservations: reservations.clone(),
+                holders: holders.clone(),
+                code: settings.code,
+                presumed_capacity: settings.presumed_capacity,
+            }),
+            limits: Limits {
+                metadata: metadata.clone(),
+                reservations: reservations.clone(),
+            },
+            takeover: Takeover {
+                holders: holders.clone(),
+            },
+            growth: writes.growth.clone(),
+            pressures: reservations.pressures.clone(),
+            backups: reservations.backups.clone(),
+            traffic: writes.metrics.traffic.clone(),
+        }
+    }
+}
+
+/// A handle through which requests find, lock, read, write and delete the objects of one leader term.
+///
+/// It may hold key locks. Clones share the objects and the locks. Other work uses the [`ObjectParts`].
 #[derive(Clone)]
 pub struct Objects {
     shared: Arc<Shared>,
@@ -197,6 +271,8 @@ struct Shared {
     commits: Commits,
     deletes: Deletes,
     holders: ChunkHolders,
+    origins: OriginObjects,
+    room: Arc<Room>,
     reconciler: Reconciler,
     quorum: QuorumCaller,
     budget: Budget,
@@ -211,7 +287,7 @@ impl Objects {
         settings: ObjectSettings,
         nodes: Nodes,
         owners: Vec<Arc<dyn ObjectOwner>>,
-    ) -> (Self, Channels) {
+    ) -> (Self, ObjectParts) {
         let latencies = nodes.latencies().clone();
         let budget = Budget::new(settings.buffer_bytes);
         let metrics = Arc::new(Metrics::new());
@@ -299,12 +375,7 @@ impl Objects {
             membership,
             deletes: deletes.clone(),
         };
-        let channels = Channels {
-            growth: writes.growth.clone(),
-            pressures: writes.reservations.pressures.clone(),
-            backups: writes.reservations.backups.clone(),
-            traffic: metrics.traffic.clone(),
-        };
+        let parts = ObjectParts::new(&settings, &nodes, &writes, &holders);
         let shared = Shared {
             settings,
             nodes,
@@ -313,6 +384,8 @@ impl Objects {
             commits,
             deletes,
             holders,
+            origins: parts.origins.clone(),
+            room: parts.room.clone(),
             reconciler,
             quorum,
             budget,
@@ -325,7 +398,7 @@ impl Objects {
             held: HeldKeys::default(),
             migration: None,
         };
-        (objects, channels)
+        (objects, parts)
     }
 
     /// Returns a version that no value has had.
@@ -341,6 +414,21 @@ impl Objects {
     /// Returns the configuration.
     pub fn settings(&self) -> &ObjectSettings {
         &self.shared.settings
+    }
+
+    /// Returns the index of all objects.
+    pub fn catalog(&self) -> &Catalog {
+        &self.shared.metadata.catalog
+    }
+
+    /// Returns the open writes.
+    pub fn writes(&self) -> &Writes {
+        &self.shared.writes
+    }
+
+    /// Returns the leases that keep objects alive while other processes read them.
+    pub fn read_leases(&self) -> &ReadLeases {
+        &self.shared.metadata.read_leases
     }
 
     /// Returns the leases under which fronts read without asking.

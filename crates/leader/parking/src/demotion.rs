@@ -49,7 +49,7 @@ impl Demotion {
     pub(crate) async fn run(self) {
         let (mut known, mut tasks) = (BTreeSet::new(), JoinSet::new());
         loop {
-            let classes = self.cache.objects.classes();
+            let classes = self.cache.shared.placement.classes();
             for class in classes
                 .into_iter()
                 .rev()
@@ -66,7 +66,7 @@ impl Demotion {
         let pressure = self.cache.shared.pressures.of(class);
         let mut failures = 0;
         loop {
-            let mut lower = self.cache.objects.classes();
+            let mut lower = self.cache.shared.placement.classes();
             lower.retain(|it| *it > class);
             // Tolerate a few failures: a single node failure is enough to fail a round.
             let works = !lower.is_empty() && failures < 3;
@@ -123,7 +123,7 @@ impl Demotion {
             .filter_map(|it| it.member)
             .map(|it| (shortfall(&it), it));
         let (bytes, fullest) = members.filter(|it| it.0 > 0).max_by_key(|it| it.0)?;
-        let coldest = |bytes| self.cache.objects.coldest(&fullest, bytes);
+        let coldest = |bytes| self.cache.shared.tiering.coldest(&fullest, bytes);
         let cold = coldest(bytes.min(BATCH_BYTES)).or_else(|| coldest(1))?;
         Some(cold.iter().map(Arc::downgrade).collect())
     }

@@ -42,8 +42,8 @@ struct Remaining {
 impl Remaining {
     fn of(cache: &Parking) -> Self {
         let mut remaining = Self::default();
-        cache.objects.for_each(|object| {
-            if cache.objects.awaits_backup(&object) {
+        cache.objects.catalog().for_each(|object| {
+            if cache.shared.tiering.awaits_backup(&object) {
                 let stamp = object.reference_bit().stamp();
                 remaining.objects.push((stamp, Arc::downgrade(&object)));
                 remaining.bytes += object.size();

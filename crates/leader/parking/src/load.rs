@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use infinicache_host::{clock, fail_point, stall_point, task};
-use infinicache_objects::{Objects, Role};
+use infinicache_objects::Role;
 use infinicache_pool::StepDown;
 use infinicache_tiers::{Backup, Index, Log, LogWriter};
 use tokio_util::sync::CancellationToken;
@@ -41,7 +41,7 @@ impl Parking {
             nodes.membership().until_may_serve().await;
         }
         let (objects, merging, merged) = (index.entries.len(), self.clone(), log.clone());
-        if task::spawn_blocking(move || on_pages(merge(&merging.objects, &merged, index)))
+        if task::spawn_blocking(move || on_pages(merge(&merging, &merged, index)))
             .await
             .is_err()
         {
@@ -57,14 +57,14 @@ impl Parking {
 }
 
 /// Puts the entries of the log in the catalog, and returns the pages among them.
-fn merge(objects: &Objects, log: &Arc<Log>, index: Index) -> Vec<(Bytes, u64)> {
-    objects.begin_adopting_log(&index);
+fn merge(cache: &Parking, log: &Arc<Log>, index: Index) -> Vec<(Bytes, u64)> {
+    cache.shared.tiering.begin_adopting_log(&index);
     let mut pages = Vec::new();
     for (key, entry) in index.entries {
         let size = entry.blob.size;
         let backup = Backup::recovered(log, entry.blob);
-        objects.adopt_logged(&key, entry, backup);
-        if objects.classify(&key).role == Role::Page {
+        cache.shared.tiering.adopt_logged(&key, entry, backup);
+        if cache.objects.classify(&key).role == Role::Page {
             pages.push((key, size));
         }
     }

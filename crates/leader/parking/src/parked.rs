@@ -75,7 +75,8 @@ impl Directory for ParkedValue {
     }
 
     fn find(&self, query: PageQuery) -> BoxFuture<'_, Result<Page, PageError>> {
-        let current = self.cache.objects.on_nodes(self.object.key());
+        let catalog = self.cache.objects.catalog();
+        let current = catalog.peek_on_nodes(self.object.key());
         let restored = current.filter(|it| {
             let is_copy = it.version() == self.record.id && !Arc::ptr_eq(it, &self.object);
             is_copy && query.intent != Intent::Bypass

@@ -2,7 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use infinicache_objects::{BackupRequests, Channels, KeyPolicies, Objects, Pressures};
+use infinicache_objects::{
+    BackupRequests, KeyPolicies, ObjectParts, Objects, Placement, Pressures, Tiering,
+};
 use infinicache_pages::Pages;
 use infinicache_pool::Nodes;
 use infinicache_tiers::{StoreUsage, TierMetrics};
@@ -20,6 +22,8 @@ pub struct Parking {
 }
 
 pub(crate) struct ParkingState {
+    pub(crate) tiering: Tiering,
+    pub(crate) placement: Arc<Placement>,
     pub(crate) nodes: Nodes,
     pub(crate) transfers: Transfers,
     pub(crate) policies: Arc<KeyPolicies>,
@@ -52,17 +56,19 @@ impl Parking {
         objects: Objects,
         nodes: Nodes,
         transfers: Transfers,
-        channels: &Channels,
+        parts: &ObjectParts,
         pace: Arc<Pace>,
         pages: Pages,
         requests: TierMetrics,
     ) -> Self {
         let shared = ParkingState {
+            tiering: parts.tiering.clone(),
+            placement: parts.placement.clone(),
             nodes,
             transfers,
             policies: objects.settings().policies.clone(),
-            pressures: channels.pressures.clone(),
-            backups: channels.backups.clone(),
+            pressures: parts.pressures.clone(),
+            backups: parts.backups.clone(),
             pace,
             pages,
             restores: Restores::default(),

@@ -71,7 +71,7 @@ fn find_misplaced(cache: &Parking, from: usize, round: Duration) -> (Vec<Weak<Ob
     let (mut misplaced, mut next) = (Vec::new(), Some(from));
     while let Some(slot) = next.filter(|_| misplaced.len() < BATCH) {
         let objects;
-        (objects, next) = cache.objects.walk_weak(slot, BATCH);
+        (objects, next) = cache.objects.catalog().walk_weak(slot, BATCH);
         let should_move = |it: Arc<Object>| destination(cache, &it, round).is_some();
         misplaced.extend(
             objects
@@ -96,7 +96,7 @@ fn destination(cache: &Parking, object: &Object, round: Duration) -> Option<Node
     }
     let (class, first) = (
         cache.objects.class_of(object),
-        cache.objects.classes_for(key)[0],
+        cache.shared.placement.classes_for(key)[0],
     );
     if class < first || class > first && is_hot {
         return Some(first);
@@ -110,7 +110,8 @@ fn destination(cache: &Parking, object: &Object, round: Duration) -> Option<Node
         .code(key, size, cache.objects.settings().code);
     (code != object.code()
         && cache
-            .objects
+            .shared
+            .placement
             .code_for(object.object_key(), class, size)
             .ok()?
             == code)

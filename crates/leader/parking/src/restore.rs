@@ -73,7 +73,7 @@ impl Parking {
         on_restored: OnRestored,
     ) -> Result<Option<ObjectRef>, Error> {
         let ObjectRef(object) = found;
-        self.objects.check_length(found.size())?;
+        self.objects.writes().check_length(found.size())?;
         if let Some(mut ended) = self.begin(object, bytes, on_restored)
             && let Ok(Ok(Some(end))) =
                 time::timeout(DEADLINE, ended.wait_for(Option::is_some)).await

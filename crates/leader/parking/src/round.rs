@@ -9,5 +9,5 @@ const OBJECTS_PER_SECOND: usize = 50_000;
 
 /// Returns the interval between two visits of all objects.
 pub fn round(objects: &Objects) -> Duration {
-    Duration::from_secs(1 + (objects.count() / OBJECTS_PER_SECOND) as u64)
+    Duration::from_secs(1 + (objects.catalog().count() / OBJECTS_PER_SECOND) as u64)
 }

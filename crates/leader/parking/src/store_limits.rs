@@ -72,7 +72,7 @@ struct ParkedValues {
 impl ParkedValues {
     fn of(cache: &Parking) -> Self {
         let (mut objects, retention) = (Vec::new(), cache.objects.retention());
-        cache.objects.for_each(|it| {
+        cache.objects.catalog().for_each(|it| {
             if it.residence.is_parked()
                 && it.residence.backup().is_some()
                 && retention.worth(&it) != Worth::Kept
@@ -118,7 +118,7 @@ pub(crate) async fn unblock_log(cache: Parking, log: Arc<Log>) {
         let (parked, on_nodes): (Vec<_>, Vec<_>) = objects.partition(|it| it.residence.is_parked());
         let mut withdrawn = on_nodes
             .iter()
-            .filter(|it| cache.objects.withdraw_backup(it))
+            .filter(|it| cache.shared.tiering.withdraw_backup(it))
             .count();
         // Free space only once per blockage. If that did not help, something else is taking the
         // space.
@@ -131,7 +131,7 @@ pub(crate) async fn unblock_log(cache: Parking, log: Arc<Log>) {
         } else {
             withdrawn += parked
                 .iter()
-                .filter(|it| cache.objects.withdraw_backup(it))
+                .filter(|it| cache.shared.tiering.withdraw_backup(it))
                 .count();
         }
         if withdrawn > 0 {
@@ -150,7 +150,7 @@ pub(crate) async fn unblock_log(cache: Parking, log: Arc<Log>) {
 /// are also on nodes come first, each group in LRU order.
 fn free_reserve(cache: &Parking, log: &Log) -> usize {
     let mut stored = Vec::new();
-    cache.objects.for_each(|it| {
+    cache.objects.catalog().for_each(|it| {
         if it.residence.is_backed_up() && log.is_settled(it.key()) {
             let order = (it.residence.is_parked(), it.reference_bit().stamp());
             stored.push((order, Arc::downgrade(&it)));
@@ -162,7 +162,7 @@ fn free_reserve(cache: &Parking, log: &Log) -> usize {
         if missing == 0 {
             break;
         }
-        if cache.objects.withdraw_backup(&object) {
+        if cache.shared.tiering.withdraw_backup(&object) {
             missing = missing.saturating_sub(object.size().max(BLOCK));
             count += 1;
         }

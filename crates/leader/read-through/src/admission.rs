@@ -35,10 +35,11 @@ fn room_after_growth(cache: &ReadThrough, origin: &OriginRecord) -> u64 {
         return 0;
     }
     let quota = cache
-        .objects
+        .shared
+        .limits
         .smallest_quota(&origin.key)
         .map_or(u64::MAX, |(bytes, _)| bytes);
-    cache.objects.max_room().min(quota)
+    cache.shared.room.max_room().min(quota)
 }
 
 /// Returns whether a page of the object should be stored.
@@ -46,8 +47,13 @@ pub(crate) fn admits(cache: &ReadThrough, origin: &OriginRecord) -> bool {
     let page_bytes = origin.record.page(0).end;
     origin.is_tracked
         && page_bytes <= cache.objects.settings().max_object_bytes
-        && cache.objects.check_quotas(&origin.key, page_bytes).is_ok()
-        && (!cache.objects.is_pinned(&origin.key) || cache.objects.may_keep(page_bytes))
+        && cache
+            .shared
+            .limits
+            .check_quotas(&origin.key, page_bytes)
+            .is_ok()
+        && (!cache.objects.retention().is_pinned(&origin.key)
+            || cache.shared.room.may_keep(page_bytes))
 }
 
 /// Returns whether page `index` would stay until a reader that is far behind arrives.
@@ -64,9 +70,12 @@ pub(crate) fn would_keep(cache: &ReadThrough, origin: &OriginRecord, index: u64)
     // The leased pages may not have reserved their space yet.
     let leased = origin.fetches().leased().len() as u64 * arena.page_bytes;
     let is_within = |used: u64, capacity: u64| used + leased < capacity / 100 * FITS_PERCENT;
-    let is_free = is_within(on_nodes, cache.objects.max_room())
+    let is_free = is_within(on_nodes, cache.shared.room.max_room())
         && (arena.prefix.is_empty()
-            || is_within(cache.objects.tally(&arena.prefix).bytes, arena.capacity));
+            || is_within(
+                cache.objects.catalog().tally(&arena.prefix).bytes,
+                arena.capacity,
+            ));
     is_free
         || cache
             .shared
@@ -82,16 +91,16 @@ pub(crate) fn admit_extents(cache: &ReadThrough, origin: &OriginRecord) {
     // They are stored already. So unlike a page, they stay unpinned if a pin has no room for them.
     written
         .owner
-        .set_may_pin(!cache.objects.is_or_may_be_pinned(&origin.key));
+        .set_may_pin(!cache.shared.origins.is_or_may_be_pinned(&origin.key));
     let arena = arena(cache, origin);
     for slice in &written.slices {
         cache
             .shared
             .recent_writes
             .enter(&cache.objects, &arena, &slice.extent);
-        cache.objects.reindex(slice.extent.key());
+        cache.objects.catalog().reindex(slice.extent.key());
     }
-    cache.objects.enforce_quotas(&origin.key);
+    cache.shared.limits.enforce_quotas(&origin.key);
     pin_extents(cache, origin);
 }
 
@@ -109,9 +118,9 @@ pub(crate) fn pin_extents(cache: &ReadThrough, origin: &OriginRecord) {
     let footprint = extents
         .map(|extent| extent.footprint(0) * extent.code().width() as u64)
         .sum();
-    if cache.objects.is_within_quotas(&origin.key) && cache.objects.may_keep(footprint) {
+    if cache.shared.limits.is_within_quotas(&origin.key) && cache.shared.room.may_keep(footprint) {
         written.owner.set_may_pin(true);
-        keys().for_each(|key| cache.objects.reindex(key));
+        keys().for_each(|key| cache.objects.catalog().reindex(key));
     }
 }
 
@@ -120,7 +129,7 @@ pub(crate) fn begin_store(cache: &ReadThrough, origin: &Arc<OriginRecord>, index
     let arena = arena(cache, origin);
     let is_exempt = origin.is_size_unknown()
         && origin.record.page(index).end <= arena.capacity / UNKNOWN_SIZE_DIVISOR;
-    if !is_exempt && !cache.objects.is_pinned(&origin.key) {
+    if !is_exempt && !cache.objects.retention().is_pinned(&origin.key) {
         cache
             .shared
             .probation
@@ -135,7 +144,7 @@ pub(crate) fn reject_if_oversized(cache: &ReadThrough, origin: &OriginRecord) {
         let pages = origin
             .page_keys()
             .filter_map(|key| cache.objects.stored(&key));
-        pages.for_each(|page| cache.objects.reject(&page));
+        pages.for_each(|page| cache.objects.catalog().reject(&page));
     }
 }
 
@@ -146,11 +155,12 @@ fn arena(cache: &ReadThrough, origin: &OriginRecord) -> Arena {
 /// Returns the smallest of the pool and the key's quotas.
 pub(crate) fn arena_of(cache: &ReadThrough, key: &[u8], page_bytes: u64) -> Arena {
     let pool = (
-        cache.objects.capacity_for(key, page_bytes),
+        cache.shared.room.capacity_for(key, page_bytes),
         Prefix::default(),
     );
     let (capacity, prefix) = cache
-        .objects
+        .shared
+        .limits
         .smallest_quota(key)
         .into_iter()
         .fold(pool, Ord::min);

@@ -21,16 +21,16 @@ pub(crate) async fn adopt(
 ) -> Arc<OriginRecord> {
     let origin = Arc::new(OriginRecord::of_write(record, written, attributes));
     // Only the writers of a write-back bucket get ETags that differ from the origin's.
-    if held.objects.has_promise(&origin.key) {
+    if held.shared.origins.has_promise(&origin.key) {
         held.shared.flushed.remember(&origin);
     }
     admission::admit_extents(held, &origin);
-    origin.set_expiry(held.objects.default_expiry(&origin.key));
+    origin.set_expiry(held.shared.origins.default_expiry(&origin.key));
     heads::install(held, &origin);
     // If this fails, the object is served with a head that only this leader has, until a retry.
     heads::commit_listing(held, &origin).await;
-    let is_pinned = held.objects.is_pinned(&origin.key);
-    if is_pinned && !held.objects.has_range(&origin, &(0..origin.record.size)) {
+    let is_pinned = held.objects.retention().is_pinned(&origin.key);
+    if is_pinned && !held.shared.origins.has_all(&origin) {
         held.shared.uncached_pinned_writes.fetch_add(1, Relaxed);
     }
     origin

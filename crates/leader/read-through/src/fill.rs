@@ -308,7 +308,7 @@ impl Miss<'_> {
         let is_allowed = record.expired_for(self.cache.objects.now_ms()) < allowed
             && record.is_confirmed()
             && record.may_be_current_at(self.source.id());
-        (is_allowed && self.cache.objects.has_bytes(&record))
+        (is_allowed && self.cache.shared.origins.has_bytes(&record))
             .then(|| Some(heads::detached(self.cache, &record)))
     }
 }

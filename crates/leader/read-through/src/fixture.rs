@@ -15,13 +15,13 @@ use crate::{
 
 pub(crate) fn read_through(node: &OneNode) -> ReadThrough {
     let nodes = &node.pool.nodes;
-    let transfers = Transfers::new(1 << 20, nodes.clone(), &node.channels);
+    let transfers = Transfers::new(1 << 20, nodes.clone(), &node.parts);
     let pages = Pages::new(node.cache.budget().clone());
     let parking = Parking::new(
         node.cache.clone(),
         nodes.clone(),
         transfers.clone(),
-        &node.channels,
+        &node.parts,
         Arc::default(),
         pages.clone(),
         Default::default(),
@@ -32,7 +32,7 @@ pub(crate) fn read_through(node: &OneNode) -> ReadThrough {
         transfers,
         parking,
         pages,
-        traffic: node.channels.traffic.clone(),
+        objects: &node.parts,
         collections: &[],
         written_back: Vec::new(),
     };

@@ -30,14 +30,15 @@ const MAX_REWRITES: usize = 256;
 pub(crate) fn detached(cache: &ReadThrough, record: &Arc<OriginRecord>) -> ObjectRef {
     let expires_at = match record.written {
         Some(_) => None,
-        None => cache.objects.default_expiry(&record.key),
+        None => cache.shared.origins.default_expiry(&record.key),
     };
-    ObjectRef(cache.objects.new_head(record, expires_at))
+    let version = cache.objects.next_version();
+    ObjectRef(cache.shared.origins.new_head(record, version, expires_at))
 }
 
 /// Makes `record` the value of its key, with a new time to live. The caller must hold the key's lock.
 pub(crate) fn insert(cache: &ReadThrough, record: &Arc<OriginRecord>) -> ObjectRef {
-    record.renew(cache.objects.default_expiry(&record.key));
+    record.renew(cache.shared.origins.default_expiry(&record.key));
     // A head that is still there is replaced in one step, so that a failover finds one of the two.
     let head = match current(cache, record) {
         Some(head) => {
@@ -46,7 +47,7 @@ pub(crate) fn insert(cache: &ReadThrough, record: &Arc<OriginRecord>) -> ObjectR
         }
         None => install(cache, record),
     };
-    if cache.objects.has_bytes(record) {
+    if cache.shared.origins.has_bytes(record) {
         write(cache, record);
     }
     head
@@ -56,7 +57,7 @@ pub(crate) fn insert(cache: &ReadThrough, record: &Arc<OriginRecord>) -> ObjectR
 pub(crate) fn install(cache: &ReadThrough, record: &Arc<OriginRecord>) -> ObjectRef {
     let head = detached(cache, record);
     cache.shared.records.install(record);
-    cache.objects.insert_head(head.0.clone());
+    cache.shared.origins.insert_head(head.0.clone());
     head
 }
 
@@ -112,6 +113,7 @@ pub(crate) async fn commit_listing(cache: &ReadThrough, record: &Arc<OriginRecor
         let content = Content::Paged(record.clone());
         cache
             .objects
+            .writes()
             .set_content(upload.write(), Some(content))
             .await?;
         let held = cache.lock(slice::from_ref(&record.key)).await;
@@ -122,6 +124,7 @@ pub(crate) async fn commit_listing(cache: &ReadThrough, record: &Arc<OriginRecor
         let attributes = head_attributes(record);
         cache
             .objects
+            .writes()
             .set_attributes(upload.write(), 0, attributes.as_ref())
             .await?;
         // In a label, 0 means never. `Expiry::Never` would get the policy's `ttl`.
@@ -174,7 +177,7 @@ pub(crate) fn maintain(
     idle: Duration,
     should_park: bool,
 ) {
-    if idle >= FORGET_AFTER && head.would_free(1) && !cache.objects.has_bytes(record) {
+    if idle >= FORGET_AFTER && head.would_free(1) && !cache.shared.origins.has_bytes(record) {
         cache.objects.discard(head, "evicted");
     } else if record.written.is_some() && is_withdrawn(cache, record) {
         cache.objects.discard(head, "replaced");
@@ -200,7 +203,7 @@ pub(crate) fn retire_abandoned(cache: &ReadThrough) {
         if record.record.source() == PageSource::Readers {
             // It has no head, and each declaration postpones its expiry.
             let expires_at = record.expires_at().unwrap_or(0);
-            return expires_at <= cache.objects.now_ms() && !cache.objects.has_bytes(record);
+            return expires_at <= cache.objects.now_ms() && !cache.shared.origins.has_bytes(record);
         }
         let Some((source, _)) = cache.shared.sources.of(&record.key) else {
             return true;
@@ -212,7 +215,7 @@ pub(crate) fn retire_abandoned(cache: &ReadThrough) {
             && !cache.outlasts_outage(&record.key);
         // Nothing is left of an empty write once its head is evicted.
         let is_evicted = record.written.is_some() && record.record.size == 0;
-        is_useless || is_evicted || !cache.objects.has_bytes(record)
+        is_useless || is_evicted || !cache.shared.origins.has_bytes(record)
     };
     let mut rewrites = 0;
     for key in cache.shared.records.keys(|_| true) {

@@ -112,7 +112,11 @@ impl Lister<'_> {
         };
         record.is_confirmed()
             && reconcile(&mut entry, &record)
-            && self.cache.objects.has_range(&record, &(0..entry.size))
+            && self
+                .cache
+                .shared
+                .origins
+                .has_range(&record, &(0..entry.size))
     }
 
     /// Gives `entry` the version of its cached record, or expires that if it differs.

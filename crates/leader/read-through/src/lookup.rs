@@ -45,9 +45,9 @@ impl Lookup<'_> {
         let cached = cached.filter(|it| it.may_be_current_at(source.id()));
         // A confirmation is of no use if missing pages cannot be fetched afterwards.
         let renewable = cached.as_ref().filter(|it| {
-            let is_complete = || self.cache.objects.has_range(it, &(0..it.record.size));
+            let is_complete = || self.cache.shared.origins.has_all(it);
             (download::is_repeatable(it) && !is_busy || is_complete())
-                && self.cache.objects.has_bytes(it)
+                && self.cache.shared.origins.has_bytes(it)
         });
         let known = renewable.map(Arc::as_ref);
         let first_bytes = if is_busy {

@@ -49,7 +49,7 @@ fn find_stored(cache: &ReadThrough, record: &OriginRecord, index: u64) -> Option
     let is_dropped = page.code().parity() < cache.objects.settings().code.parity()
         && !page.residence.is_parked()
         && !page.members().into_iter().flatten().any(responds)
-        && cache.objects.is_expendable(&page)
+        && cache.shared.origins.is_expendable(&page)
         && (cache.objects.park(&page) || cache.objects.discard(&page, "evicted"));
     let current = || cache.objects.find(page.key());
     if is_dropped {
@@ -276,7 +276,7 @@ impl ReadThrough {
             // It is in written extents, and the reader is too old to ask for those.
             None if intent != Intent::Bypass
                 && page_end > 0
-                && self.objects.has_range(record, &layout.page(index)) =>
+                && self.shared.origins.has_range(record, &layout.page(index)) =>
             {
                 return RemotePage::Relayed(page_end);
             }
@@ -284,7 +284,8 @@ impl ReadThrough {
             None => {}
         }
         if !can_fetch {
-            let is_stored = |index: &u64| self.objects.has_range(record, &layout.page(*index));
+            let is_stored =
+                |index: &u64| self.shared.origins.has_range(record, &layout.page(*index));
             let later = index + 1..layout.pages().min(index + MAX_RUN);
             let end = later.clone().find(is_stored).unwrap_or(later.end);
             return RemotePage::Relayed(layout.page(end).start);

@@ -62,7 +62,7 @@ pub(crate) fn announce(cache: &ReadThrough, record: &Arc<OriginRecord>, ranges: 
         .flat_map(|range| layout.pages_of(&(range.start..range.end.min(layout.size))));
     let is_missing = |index: &u64| {
         cache.objects.find(&record.page_key(*index)).is_none()
-            && !cache.objects.has_range(record, &layout.page(*index))
+            && !cache.shared.origins.has_range(record, &layout.page(*index))
     };
     let missing = BTreeSet::from_iter(pages.take(Fetches::MAX_ANNOUNCED).filter(is_missing));
     if missing.is_empty() {
@@ -78,7 +78,7 @@ pub(crate) fn announce(cache: &ReadThrough, record: &Arc<OriginRecord>, ranges: 
     };
     fetches.announce(missing);
     drop(fetches);
-    cache.objects.expect_bytes(&record.key, bytes);
+    cache.shared.room.expect_bytes(&record.key, bytes);
     let cache = cache.without_locks();
     let record = record.clone();
     task::spawn(async move {
@@ -173,7 +173,7 @@ async fn fetch(
         tokio::task::consume_budget().await;
         let range = record.record.page(index);
         if range.is_empty()
-            || cache.objects.has_range(record, &range)
+            || cache.shared.origins.has_range(record, &range)
             || record.fetches().is_leased(index)
         {
             continue;

@@ -4,7 +4,7 @@
 //! together share it. When it leaves the window, it keeps its place in the LRU order only if
 //! something has not been used since the page's previous stay. A page without a previous stay
 //! counts from the time at which the reading of its *group* began: its directory or repository.
-//! Otherwise the page is [rejected](Objects::reject), which makes it the next to be
+//! Otherwise the page is [rejected](infinicache_objects::Catalog::reject), which makes it the next to be
 //! evicted, unless it is read again before the space is needed.
 //!
 //! Staggered readers and their read-ahead may span more than the window. If a page of a large
@@ -151,11 +151,13 @@ impl Probation {
                 continue;
             };
             let used = page.reference_bit().last_use();
-            let limit = MIN_HISTORY.max(2 * objects.count());
+            let limit = MIN_HISTORY.max(2 * objects.catalog().count());
             stays.insert(hash((&record.key, leaving.index)), used, limit);
-            let oldest = objects.oldest_use(Scope::Prefix(&arena.prefix), leaving.bytes);
+            let oldest = objects
+                .catalog()
+                .oldest_use(Scope::Prefix(&arena.prefix), leaving.bytes);
             if oldest.is_none_or(|it| it >= leaving.since) {
-                objects.reject(&page);
+                objects.catalog().reject(&page);
                 if record.record.pages() > 1 {
                     window.watch(leaving, used);
                 }
@@ -180,6 +182,7 @@ impl Probation {
         let since =
             since.unwrap_or_else(|| group_start(&state.groups, group_of(record), next_stamp()));
         objects
+            .catalog()
             .oldest_use(
                 Scope::Prefix(&arena.prefix),
                 MIN_WINDOW.0 * arena.page_bytes,
@@ -215,8 +218,9 @@ impl Window {
                 continue;
             }
             // If nearly everything has been used since, this is the next pass of a loop.
-            let oldest =
-                objects.oldest_accepted_use(Scope::Prefix(&arena.prefix), arena.window_bytes());
+            let oldest = objects
+                .catalog()
+                .oldest_accepted_use(Scope::Prefix(&arena.prefix), arena.window_bytes());
             if oldest.is_none_or(|it| it >= used) {
                 continue;
             }

@@ -6,7 +6,9 @@ use std::sync::{
 };
 
 use bytes::Bytes;
-use infinicache_objects::{Database, KeyPolicies, Objects, Traffic};
+use infinicache_objects::{
+    Database, KeyPolicies, Limits, ObjectParts, Objects, OriginObjects, Room, Traffic,
+};
 use infinicache_pages::Pages;
 use infinicache_parking::Parking;
 use infinicache_pool::Nodes;
@@ -41,6 +43,9 @@ pub struct ReadThrough {
 }
 
 pub(crate) struct ReadThroughState {
+    pub(crate) origins: OriginObjects,
+    pub(crate) room: Arc<Room>,
+    pub(crate) limits: Limits,
     pub(crate) nodes: Nodes,
     pub(crate) transfers: Transfers,
     pub(crate) parking: Parking,
@@ -74,8 +79,8 @@ pub struct ReadThroughParts<'a> {
     pub parking: Parking,
     /// The pages in transit, which `parking` shares.
     pub pages: Pages,
-    /// The reads and writes of clients.
-    pub traffic: Arc<Traffic>,
+    /// The parts that the objects were created with.
+    pub objects: &'a ObjectParts,
     /// The buckets and mirrors whose usage is reported.
     pub collections: &'a [Collection],
     /// The buckets with `write=back`.
@@ -86,6 +91,9 @@ impl ReadThrough {
     /// Creates the state.
     pub fn new(objects: Objects, parts: ReadThroughParts<'_>) -> Self {
         let shared = ReadThroughState {
+            origins: parts.objects.origins.clone(),
+            room: parts.objects.room.clone(),
+            limits: parts.objects.limits.clone(),
             nodes: parts.nodes,
             transfers: parts.transfers,
             parking: parts.parking,
@@ -100,7 +108,7 @@ impl ReadThrough {
             probation: Probation::default(),
             recent_writes: RecentWrites::default(),
             uncached_pinned_writes: AtomicU64::new(0),
-            traffic: parts.traffic,
+            traffic: parts.objects.traffic.clone(),
             metrics: OriginMetrics::default(),
             collections: CollectionMetrics::new(parts.collections),
         };
@@ -131,7 +139,7 @@ impl ReadThrough {
     pub(crate) fn outlasts_outage(&self, key: &[u8]) -> bool {
         let setting = self.shared.policies.of(key, |policy| policy.stale_if_error);
         // Loaders check that the name of a directory is no object.
-        setting.is_none() && self.objects.is_pinned(&[key, b"/"].concat())
+        setting.is_none() && self.objects.retention().is_pinned(&[key, b"/"].concat())
     }
 
     /// Counts bytes that were received from the source of a stored key.

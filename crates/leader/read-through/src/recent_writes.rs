@@ -59,7 +59,7 @@ impl RecentWrites {
                 && unread.reference_bit().stamp() == leaving.stamp
             {
                 unread.reference_bit().rank_first();
-                objects.reindex(extent.key());
+                objects.catalog().reindex(extent.key());
             }
         }
         window.extents.push_back(NewExtent {

@@ -34,13 +34,13 @@ impl ReadThrough {
     /// `None` if the leader knows no such object.
     pub fn missing_ranges(&self, database: Database, key: &[u8]) -> Option<Vec<Range<u64>>> {
         let origin = self.shared.records.current(&database.encode(key))?;
-        Some(self.objects.missing_on_nodes(&origin))
+        Some(self.shared.origins.missing_on_nodes(&origin))
     }
 
     /// Returns whether each byte of the current version of a paged object is on the nodes or parked.
     pub fn has_all_pages(&self, database: Database, key: &[u8]) -> bool {
         let origin = self.shared.records.current(&database.encode(key));
-        origin.is_some_and(|origin| self.objects.has_range(&origin, &(0..origin.record.size)))
+        origin.is_some_and(|origin| self.shared.origins.has_all(&origin))
     }
 
     /// Starts to fetch `ranges` of an origin's object, and reports how much of all of it is not on the nodes.
@@ -52,7 +52,7 @@ impl ReadThrough {
             fetches.has_announced() || fetches.leased().len() > 0
         };
         Warming {
-            missing: self.objects.bytes_missing_on_nodes(record),
+            missing: self.shared.origins.bytes_missing_on_nodes(record),
             is_running,
         }
     }

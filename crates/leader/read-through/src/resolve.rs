@@ -186,8 +186,8 @@ impl ReadThrough {
             has_started_pass: false.into(),
         };
         // Fail before the first byte if the read is certain to fail later.
-        let is_doomed =
-            !download::is_repeatable(record) && self.objects.missing_bytes(record, &range) > 0;
+        let is_doomed = !download::is_repeatable(record)
+            && self.shared.origins.missing_bytes(record, &range) > 0;
         let chunks = if is_doomed {
             futures_util::stream::iter([Err(PageError::Changed)]).boxed()
         } else {
@@ -278,7 +278,7 @@ impl ReadThrough {
 
     /// Returns whether `range` of an origin's object was cached before the lookup that found it.
     pub fn is_hit(&self, record: &OriginRecord, range: &Range<u64>) -> bool {
-        record.uncounted.load(Relaxed) == 0 && self.objects.missing_bytes(record, range) == 0
+        record.uncounted.load(Relaxed) == 0 && self.shared.origins.missing_bytes(record, range) == 0
     }
 
     /// Counts a read of an origin's object, and returns whether it is a hit.
@@ -288,7 +288,8 @@ impl ReadThrough {
         let downloaded = record.uncounted.swap(0, Relaxed).min(length);
         let missing = downloaded
             + self
-                .objects
+                .shared
+                .origins
                 .missing_bytes(record, &(range.start + downloaded..range.end));
         self.shared.metrics.read(length, missing);
         if let Some(counters) = self.shared.collections.of(&record.key) {

@@ -58,7 +58,7 @@ impl ReadThrough {
         Ok(Declared {
             missing: record.pages().saturating_sub(known.len() as u64),
             newest,
-            is_pinned: self.objects.is_pinned(key),
+            is_pinned: self.objects.retention().is_pinned(key),
             record,
         })
     }

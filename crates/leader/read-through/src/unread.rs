@@ -77,7 +77,9 @@ impl<'a> UnreadSweep<'a> {
     fn drop_if_unread(&mut self, object: &Arc<Object>, key: &[u8], idle: Duration) -> bool {
         let is_mirrored = Database::of(key) == Database::MIRRORS;
         let is_droppable = match self.retention.worth(object) {
-            Worth::Refetchable => !self.cache.objects.may_be_pinned(object) && !object.is_listed(),
+            Worth::Refetchable => {
+                !self.cache.shared.origins.may_be_pinned(object) && !object.is_listed()
+            }
             Worth::Value => is_mirrored,
             Worth::Kept => false,
         };
@@ -133,7 +135,7 @@ impl ReadThrough {
             drop(record);
             // A copy may keep them, without this object's pin.
             for slice in slices {
-                self.objects.reindex(slice.extent.key());
+                self.objects.catalog().reindex(slice.extent.key());
             }
         }
         keys
@@ -144,6 +146,6 @@ impl ReadThrough {
         let pages = pages.iter().map(|(key, size)| (&key[..], *size));
         self.shared
             .records
-            .recover(pages, |key| self.objects.default_expiry(key));
+            .recover(pages, |key| self.shared.origins.default_expiry(key));
     }
 }

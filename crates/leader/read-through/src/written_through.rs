@@ -44,7 +44,7 @@ impl ReadThrough {
             ..found.record.clone()
         };
         // First, or a quota would count the bytes twice, and evict for them.
-        held.objects.delete_consumed(parts);
+        held.shared.origins.delete_consumed(parts);
         let written = Written::new(key, record.size, WritePath::Through, slices);
         let adopted = adoption::adopt(&held, record, written, attributes).await;
         if let Some(at) = found.confirmed_at() {

@@ -36,7 +36,8 @@ impl Transfers {
         opened.routes = self.routes_for(opened.members.iter().copied(), write);
         let mut keep_open = |_| {
             objects
-                .find_write(write)
+                .writes()
+                .find(write)
                 .iter()
                 .for_each(|write| write.touch());
         };

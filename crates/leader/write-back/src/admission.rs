@@ -43,7 +43,7 @@ pub(crate) fn may_append(cache: &WriteBack, backlog: &Backlog, size: u64) -> boo
 pub(crate) fn backlog_size(cache: &WriteBack, backlog: &Backlog) -> KeptSize {
     let load = ledger(cache, backlog).queued();
     let prefix = format!("{}/", backlog.bucket);
-    let code = cache.objects.code_for(
+    let code = cache.shared.placement.code_for(
         cache.objects.classify(prefix.as_bytes()),
         NodeClass::Memory,
         None,
@@ -173,7 +173,7 @@ impl Inquiry<'_> {
 
     /// Returns whether `load` can get room by waiting for flushes.
     fn could_admit(&self, load: Load, bound: Load) -> bool {
-        self.could_hold(load, bound) && self.cache.objects.has_room_for_heads()
+        self.could_hold(load, bound) && self.cache.objects.writes().has_room_for_heads()
     }
 
     /// Returns whether an empty backlog would take `load`.

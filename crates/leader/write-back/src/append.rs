@@ -50,6 +50,7 @@ pub(crate) async fn append(
 async fn commit(cache: &WriteBack, backlog: &Backlog, change: Change) -> Result<Version, Error> {
     cache
         .objects
+        .writes()
         .check_composed_length(change.slices.iter().map(Slice::len).sum())?;
     let owner = change.owner.clone();
     let (sender, mut committed) = oneshot::channel();

@@ -21,7 +21,7 @@ pub(crate) fn bound(cache: &WriteBack, backlog: &Backlog) -> Load {
     } else {
         Survive::Nodes
     };
-    let room = cache.objects.spare_room(survive);
+    let room = cache.shared.room.spare_room(survive);
     let backlogs = cache.shared.backlogs.all().len() as u64;
     let share = room / 2 / backlogs;
     let (bytes, weight) = match backlog.options.and_then(|options| options.max_bytes) {

@@ -71,8 +71,8 @@ async fn survey_all(cache: &WriteBack, crowded: &Mutex<Vec<Weak<Object>>>) {
 /// chunks on one host.
 fn survey(cache: &WriteBack, backlog: &Backlog) -> Vec<Weak<Object>> {
     let promise = backlog.promise;
-    let attainable = cache.objects.attainable(NodeClass::Memory);
-    let lacks_quorum = promise.survives_host && cache.objects.quorum_host_losses() == 0;
+    let attainable = cache.shared.placement.attainable(NodeClass::Memory);
+    let lacks_quorum = promise.survives_host && cache.shared.placement.quorum_host_losses() == 0;
     let mut exposure = Exposure {
         lacks_hosts: attainable.shortfall(promise) == Some(ThroughReason::Hosts),
         ..Exposure::default()

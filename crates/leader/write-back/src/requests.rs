@@ -108,7 +108,7 @@ impl WriteBack {
         let Some(InternalKey::Extent(owner, began)) = InternalKey::decode(extent.key()) else {
             return Err(Error::NoWrite);
         };
-        cache.objects.write_as_extent(write, &extent)?;
+        cache.objects.writes().write_as_extent(write, &extent)?;
         let slices = vec![Slice {
             range: 0..size,
             extent,

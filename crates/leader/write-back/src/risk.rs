@@ -16,7 +16,7 @@ pub(crate) fn risk(cache: &WriteBack, backlog: &Backlog, key: &[u8]) -> Option<T
     let mut protection = Protection::on(&holders, object.code());
     if promise.survives_host {
         protection.survives_host = protection.survives_host
-            && cache.objects.quorum_host_losses() > 0
+            && cache.shared.placement.quorum_host_losses() > 0
             || fail_point("risky_writes_go_through");
     }
     protection.shortfall(promise)

@@ -30,7 +30,8 @@ impl Head {
         .await?;
         cache
             .objects
-            .find_write(upload.write())
+            .writes()
+            .find(upload.write())
             .ok_or(Error::NoWrite)?
             .prepare_commit(self.version, self.consumed);
         // In a label, 0 means never. `Expiry::Never` would get the policy's `ttl`.

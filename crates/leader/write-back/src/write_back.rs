@@ -3,7 +3,7 @@
 use std::sync::{Arc, atomic::AtomicBool};
 
 use bytes::Bytes;
-use infinicache_objects::{KeyPolicies, Objects};
+use infinicache_objects::{KeyPolicies, ObjectParts, Objects, Placement, Room};
 use infinicache_pool::Nodes;
 use infinicache_read_through::{ReadThrough, Sources};
 use infinicache_transfers::Transfers;
@@ -22,6 +22,8 @@ pub struct WriteBack {
 
 pub(crate) struct WriteBackState {
     pub(crate) backlogs: Arc<Backlogs>,
+    pub(crate) placement: Arc<Placement>,
+    pub(crate) room: Arc<Room>,
     pub(crate) nodes: Nodes,
     pub(crate) transfers: Transfers,
     pub(crate) read_through: ReadThrough,
@@ -36,6 +38,7 @@ impl WriteBack {
     /// Creates the state. `backlogs` must be among the owners of `objects`.
     pub fn new(
         objects: Objects,
+        parts: &ObjectParts,
         backlogs: Arc<Backlogs>,
         nodes: Nodes,
         transfers: Transfers,
@@ -44,6 +47,8 @@ impl WriteBack {
     ) -> Self {
         let shared = WriteBackState {
             backlogs,
+            placement: parts.placement.clone(),
+            room: parts.room.clone(),
             nodes,
             transfers,
             read_through,

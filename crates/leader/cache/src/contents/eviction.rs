@@ -31,12 +31,14 @@ pub(super) fn run(cache: &Cache, selection: &Selection) -> Pass {
             is_complete: true,
         },
     };
-    cache.objects.for_each(|object| eviction.visit(&object));
+    let catalog = cache.objects.catalog();
+    catalog.for_each(|object| eviction.visit(&object));
     // Last, because the next leader needs the head of a written object to use any extent that stays.
     for head in eviction.heads.iter().filter_map(Weak::upgrade) {
         let origin = head.origin_record();
-        if origin.is_some_and(|origin| origin.record.size == 0 || !cache.objects.has_bytes(origin))
-        {
+        if origin.is_some_and(|origin| {
+            origin.record.size == 0 || !cache.features.origins.has_bytes(origin)
+        }) {
             eviction.pass.is_complete &= cache.objects.discard(&head, "evicted");
         }
     }
@@ -106,7 +108,8 @@ impl Eviction<'_> {
                 owners.any(|owner| selection.stored(&owner.key).is_some())
             }
             None => {
-                self.cache.objects.is_visible(object) && selection.stored(object.key()).is_some()
+                self.cache.objects.catalog().is_visible(object)
+                    && selection.stored(object.key()).is_some()
             }
         }
     }

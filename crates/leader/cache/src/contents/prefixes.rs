@@ -77,7 +77,7 @@ impl<'a> PrefixSums<'a> {
             let is_first = self.counted.insert(owner.id, ()).is_none();
             usage::of_page(object, &owner, is_first, &self.retention)
         } else if object.expiration().is_expired(self.now_ms)
-            || self.cache.objects.is_flushed(object)
+            || self.cache.objects.catalog().is_flushed(object)
         {
             return;
         } else if let Some(origin) = object.origin_record() {

@@ -91,7 +91,7 @@ pub(super) fn of_extents(cache: &Cache, origin: &OriginRecord, retention: &Reten
     };
 
     let size = origin.record.size;
-    let missing = cache.objects.bytes_missing_on_nodes(origin);
+    let missing = cache.features.origins.bytes_missing_on_nodes(origin);
     let pages = origin
         .page_keys()
         .filter_map(|key| cache.objects.stored(&key));

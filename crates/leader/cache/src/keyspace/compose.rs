@@ -36,7 +36,7 @@ impl Keyspace {
         options: &WriteOptions,
         attributes: Option<&Attributes>,
     ) -> Result<CommitReply, Error> {
-        self.objects.write_as_extent(write, &part.extent)?;
+        self.objects.writes().write_as_extent(write, &part.extent)?;
         let whole = Slice {
             range: 0..size,
             extent: part.extent.clone(),

@@ -62,7 +62,7 @@ impl ConnectionResources {
 
     /// Keeps the chunks of `found` alive for a remote read. Returns the lease, or `None` if there are too many.
     pub(super) fn lease_read(&mut self, found: &ObjectRef) -> Option<u64> {
-        let lease = self.objects.lease_read(found)?;
+        let lease = self.objects.read_leases().grant(found)?;
         self.leases.insert(lease);
         self.prune_if_needed();
         Some(lease)
@@ -73,10 +73,10 @@ impl ConnectionResources {
     /// Such a client may release over a different connection than it located the value with. All
     /// leases of a write protect the same bytes, so in that case the oldest one is released.
     pub fn release_one_of(&self, write: WriteId) {
-        let all = self.objects.leases_of(write);
+        let all = self.objects.read_leases().of_write(write);
         let own = all.iter().find(|lease| self.leases.contains(lease));
         if let Some(&lease) = own.or(all.first()) {
-            self.objects.release_lease(lease);
+            self.objects.read_leases().release(lease);
         }
     }
 
@@ -97,21 +97,22 @@ impl ConnectionResources {
 
     fn prune(&mut self) {
         self.writes
-            .retain(|write| self.objects.find_write(*write).is_some());
-        self.leases.retain(|lease| self.objects.has_lease(*lease));
+            .retain(|write| self.objects.writes().find(*write).is_some());
+        self.leases
+            .retain(|lease| self.objects.read_leases().is_active(*lease));
     }
 }
 
 impl Drop for ConnectionResources {
     fn drop(&mut self) {
-        if self.objects.is_handing_over() {
+        if self.objects.writes().is_handing_over() {
             return;
         }
         for write in self.writes.drain() {
             self.objects.abort(write);
         }
         for lease in self.leases.drain() {
-            self.objects.release_lease(lease);
+            self.objects.read_leases().release(lease);
         }
     }
 }
@@ -156,10 +157,10 @@ mod tests {
         assert!(both > 0, "open writes reserve space");
 
         drop(ours);
-        assert!(one.cache.find_write(our_write).is_none());
-        assert!(one.cache.find_write(other_write).is_some());
-        assert!(!one.cache.has_lease(our_lease));
-        assert!(one.cache.has_lease(other_lease));
+        assert!(one.cache.writes().find(our_write).is_none());
+        assert!(one.cache.writes().find(other_write).is_some());
+        assert!(!one.cache.read_leases().is_active(our_lease));
+        assert!(one.cache.read_leases().is_active(other_lease));
         assert_eq!(used(), both / 2);
         drop(others);
         assert_eq!(used(), 0);
@@ -171,13 +172,13 @@ mod tests {
         let one = OneNode::new().await;
         let found = ObjectRef(one.object(1_000));
         let mut connection = ConnectionResources::new(one.cache.clone());
-        let oldest = one.cache.lease_read(&found).unwrap();
+        let oldest = one.cache.read_leases().grant(&found).unwrap();
         connection.lease_read(&found).unwrap();
-        let newest = one.cache.lease_read(&found).unwrap();
+        let newest = one.cache.read_leases().grant(&found).unwrap();
         let write = found.0.write();
         for left in [&[oldest, newest][..], &[newest], &[], &[]] {
             connection.release_one_of(write);
-            assert_eq!(one.cache.leases_of(write), left);
+            assert_eq!(one.cache.read_leases().of_write(write), left);
         }
     }
 

@@ -85,7 +85,8 @@ impl Keyspace {
             return ExtentBatch::default();
         };
         let later = record.pages_of(&(last.range.end..record.size));
-        let is_cached = |index: &u64| self.objects.has_range(origin, &record.page(*index));
+        let origins = &self.features.origins;
+        let is_cached = |index: &u64| origins.has_range(origin, &record.page(*index));
         let cached = later.take(LOOKAHEAD).take_while(is_cached).last();
         ExtentBatch {
             cached_until: cached.map_or(last.range.end, |index| record.page(index).end),

@@ -73,10 +73,10 @@ impl KeyWatch {
         match self.start {
             // It may have had a value in between, even under this leader before the session moved.
             Some(WatchStart::AbsentAfter(_)) => {
-                !self.objects.has_removed_any()
+                !self.objects.catalog().has_removed_any()
                     && stamp
                         .parse()
-                        .is_ok_and(|commit| self.objects.has_kept_all_after(commit))
+                        .is_ok_and(|commit| self.objects.catalog().has_kept_all_after(commit))
             }
             _ => self.stamp().is_some_and(|own| own == stamp),
         }
@@ -94,8 +94,9 @@ impl Keyspace {
         let key = self.keys.encode(key);
         self.objects.wait_for_atomic_change(&key).await;
         let stored = self.objects.stored(&key);
-        let Some(object) = stored.filter(|object| !self.objects.is_flushed(object)) else {
-            return if self.objects.has_kept_all_after(since) {
+        let Some(object) = stored.filter(|object| !self.objects.catalog().is_flushed(object))
+        else {
+            return if self.objects.catalog().has_kept_all_after(since) {
                 KeyHistory::Absent
             } else {
                 KeyHistory::Changed

@@ -171,7 +171,7 @@ impl Keyspace {
 
     /// Releases a read lease.
     pub fn release_lease(&self, lease: u64) {
-        self.objects.release_lease(lease);
+        self.objects.read_leases().release(lease);
     }
 
     /// Returns a reference by which the client's front can read `range` itself, or `None` if the

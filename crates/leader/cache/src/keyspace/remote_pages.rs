@@ -244,7 +244,7 @@ impl Keyspace {
     ) -> Option<ObjectRef> {
         let is_wanted =
             |it: &ObjectRef| value_key(&it.0) == key && it.0.value_version() == record.id;
-        let leased = || self.objects.leased(write?).filter(is_wanted);
+        let leased = || self.objects.read_leases().leased(write?).filter(is_wanted);
         let current = self
             .features
             .write_back

@@ -85,11 +85,11 @@ impl Keyspace {
         let mut opened = opening.await?;
         owned.add_write(opened.write);
         if let Some(extent) = unflushed
-            && let Some(write) = self.objects.find_write(opened.write)
+            && let Some(write) = self.objects.writes().find(opened.write)
         {
             write.set_extent(extent);
         }
-        opened.reference = self.objects.write_reference(opened.write);
+        opened.reference = self.objects.writes().reference(opened.write);
         if direct {
             let (routes, members) = (self.features.nodes.routes(), opened.members.iter().copied());
             opened.routes = routes.to(members, opened.write, Permission::Put);
@@ -127,7 +127,7 @@ impl Keyspace {
         attributes: Option<&Attributes>,
     ) -> Result<CommitReply, Error> {
         // Holding the write keeps its bytes counted toward its quotas until the part has them.
-        let open = self.objects.find_write(write);
+        let open = self.objects.writes().find(write);
         if let Some(part) = open.as_ref().and_then(|it| it.part().cloned()) {
             return Box::pin(self.commit_part(write, part, size, options, attributes)).await;
         }
@@ -151,6 +151,7 @@ impl Keyspace {
                 .await;
         }
         self.objects
+            .writes()
             .set_attributes(write, size, attributes.or(label.as_ref()))
             .await?;
         Ok(self.objects.commit(write, size, options).await?.into())

@@ -73,7 +73,8 @@ impl Losses {
             .iter()
             .filter(|key| cache.objects.stored(key).is_none())
             .partition(|key| matches!(cache.objects.classify(key).role, Role::Journal(_)));
-        let keys = cache.objects.tally(&Prefix::default()).keys_with_hidden();
+        let all = cache.objects.catalog().tally(&Prefix::default());
+        let keys = all.keys_with_hidden();
         let missing = self.expected.map(|it| it.saturating_sub(keys));
         let lost = missing.unwrap_or(0).max(named.len() as u64);
         // It is not a loss if the members are known to have been empty.

@@ -64,10 +64,10 @@ impl Reloader {
         // First, so that a lowered quota does not evict what must stay.
         let never = jobs.iter().filter(|it| it.1.never_evicts);
         let never = never.map(|it| it.0.clone()).collect();
-        cache.objects.change_retention(|it| it.never = never);
-        cache
-            .objects
-            .set_policy_quotas(jobs.iter().map(quota).collect());
+        let catalog = cache.objects.catalog();
+        catalog.change_retention(|it| it.never = never);
+        let limits = &cache.features.limits;
+        limits.set_policy_quotas(jobs.iter().map(quota).collect());
         refreshed
     }
 }
@@ -123,11 +123,11 @@ impl Jobs {
         while self.tasks.try_join_next().is_some() {}
         let (cache, jobs) = (self.cache.clone(), current_jobs(&self.cache));
         // Evict before setting TTLs, which counts as a use and would change the eviction order.
-        while jobs != self.known && cache.objects.evict_over_quota() {
+        while jobs != self.known && cache.features.limits.evict_over_quota() {
             tokio::task::yield_now().await;
         }
         for job @ (prefix, policy) in &jobs {
-            let keys = cache.objects.tally(prefix).keys_with_hidden();
+            let keys = cache.objects.catalog().tally(prefix).keys_with_hidden();
             if policy.has_ended(cache.objects.now()) {
                 if keys > 0 && self.retry_at <= Some(clock::now()) {
                     self.end(prefix, keys).await;
@@ -167,7 +167,8 @@ impl Jobs {
 
 async fn warm(cache: Cache, prefix: Prefix, bytes: u64) {
     let prefix = prefix.as_str();
-    let nodes = cache.objects.warm(prefix.as_bytes(), bytes).await;
+    let placement = &cache.features.placement;
+    let nodes = placement.warm(prefix.as_bytes(), bytes).await;
     info!(prefix, ?nodes, "woke nodes for a job");
 }
 
@@ -202,7 +203,7 @@ async fn backfill_ttl_once(
     let mut from = Some(0);
     while let Some(slot) = from {
         let mut objects;
-        (objects, from) = cache.objects.walk(prefix, slot, 1_000);
+        (objects, from) = cache.objects.catalog().walk(prefix, slot, 1_000);
         objects.retain(|it| !it.is_internal());
         objects.sort_by_cached_key(|it| it.reference_bit().stamp());
         let keys = objects.into_iter().filter_map(|it| {

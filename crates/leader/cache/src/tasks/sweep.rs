@@ -37,7 +37,7 @@ pub(crate) async fn run(cache: Cache, options: Arc<TierOptions>, backups: Option
 
 /// Updates the limit on what is never evicted, and returns whether more than that is promised.
 fn check_kept(cache: &Cache, was_overcommitted: bool) -> bool {
-    let kept = cache.objects.kept();
+    let kept = cache.features.room.kept();
     if kept.is_overcommitted() && !was_overcommitted {
         warn!(
             event = "kept_overcommitted",
@@ -58,8 +58,8 @@ fn park_due(cache: &Cache, options: &TierOptions) -> Vec<Weak<Object>> {
     };
     let mut unread = UnreadSweep::new(&cache.features.read_through, limits);
     let mut parking = ParkingSweep::new(&cache.features.parking, options.parking());
-    cache.objects.for_each(|object| {
-        if !cache.objects.is_visible(&object) && !object.has_origin_bytes() {
+    cache.objects.catalog().for_each(|object| {
+        if !cache.objects.catalog().is_visible(&object) && !object.has_origin_bytes() {
             return;
         }
         // Idle time has a resolution of one second, so the true value may be almost a second less.

@@ -22,9 +22,8 @@ pub(super) fn start(
     options: &TierOptions,
     cache: &Cache,
 ) -> TierShutdown {
-    cache
-        .objects
-        .change_retention(|it| it.recent = options.protect_recent);
+    let catalog = cache.objects.catalog();
+    catalog.change_retention(|it| it.recent = options.protect_recent);
     let backups = cache.features.parking.spawn(tasks, options.parking());
     cache.features.write_back.spawn_flusher(tasks);
     let final_backup = backups

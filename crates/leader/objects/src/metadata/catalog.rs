@@ -34,6 +34,7 @@ use infinicache_keys::{
     namespace::Namespace,
     tenant::{PerTenant, Prefix},
 };
+use infinicache_wire::Version;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use self::{
@@ -54,9 +55,9 @@ use super::{
 };
 use crate::object::{ByKey, Object};
 
-/// The index of all objects in the cache.
+/// The index of all objects in the cache. Features visit, count and reorder them here, but cannot insert or remove any.
 #[derive(Debug)]
-pub(crate) struct Catalog {
+pub struct Catalog {
     /// A map rather than a set, because a set cannot replace an entry in one step.
     objects: DashMap<ByKey, ()>,
     ring: Mutex<Ring>,
@@ -136,7 +137,7 @@ impl Catalog {
     }
 
     /// Returns whether `object` is neither internal nor flushed.
-    pub(crate) fn is_visible(&self, object: &Object) -> bool {
+    pub fn is_visible(&self, object: &Object) -> bool {
         self.flushes.show(object)
     }
 
@@ -146,7 +147,7 @@ impl Catalog {
     }
 
     /// Returns whether `object` was flushed and is waiting to be deleted.
-    pub(crate) fn is_flushed(&self, object: &Object) -> bool {
+    pub fn is_flushed(&self, object: &Object) -> bool {
         self.flushes.cover(object)
     }
 
@@ -155,8 +156,19 @@ impl Catalog {
         &self.removals
     }
 
+    /// Returns whether every value that previous leaders committed after `version` is known to exist, or to have
+    /// been replaced.
+    pub fn has_kept_all_after(&self, version: Version) -> bool {
+        self.removals.none_after(version)
+    }
+
+    /// Returns whether a value that this leader committed has been removed.
+    pub fn has_removed_any(&self) -> bool {
+        self.removals.own() > 0
+    }
+
     /// Returns the registry of key watchers and listeners.
-    pub(crate) fn key_changes(&self) -> &KeyChanges {
+    pub fn key_changes(&self) -> &KeyChanges {
         &self.key_changes
     }
 
@@ -190,8 +202,8 @@ impl Catalog {
         Some(self.objects.get(key)?.key().0.clone())
     }
 
-    /// Like [`Self::peek`], but ignores a parked object.
-    pub(crate) fn peek_on_nodes(&self, key: &[u8]) -> Option<Arc<Object>> {
+    /// Returns the object of a key unless it is parked, even if it expired or was flushed. Does not mark it as used.
+    pub fn peek_on_nodes(&self, key: &[u8]) -> Option<Arc<Object>> {
         self.peek(key)
             .filter(|object| !object.residence.is_parked())
     }
@@ -344,7 +356,7 @@ impl Catalog {
     }
 
     /// Queues and counts the extent with a stored key again, after its owners or its rank have changed.
-    pub(crate) fn reindex(&self, key: &[u8]) {
+    pub fn reindex(&self, key: &[u8]) {
         if let Some(object) = self.peek(key) {
             self.ring().reindex(&object);
         }
@@ -352,18 +364,18 @@ impl Catalog {
 
     /// Makes a page the next to be evicted, until it is used again. Of several such pages the newest
     /// goes first, because a loop needs it last.
-    pub(crate) fn reject(&self, page: &Arc<Object>) {
+    pub fn reject(&self, page: &Arc<Object>) {
         self.ring().reject(page);
     }
 
     /// Returns the stamp of the last use of the least recently used `bytes` within `scope` that a
     /// page may displace, or `None` if there are fewer.
-    pub(crate) fn oldest_use(&self, scope: Scope<'_>, bytes: u64) -> Option<u64> {
+    pub fn oldest_use(&self, scope: Scope<'_>, bytes: u64) -> Option<u64> {
         self.ring().oldest_use(scope, bytes)
     }
 
     /// Like [`Self::oldest_use`], but ignores rejected pages.
-    pub(crate) fn oldest_accepted_use(&self, scope: Scope<'_>, bytes: u64) -> Option<u64> {
+    pub fn oldest_accepted_use(&self, scope: Scope<'_>, bytes: u64) -> Option<u64> {
         self.ring().oldest_accepted_use(scope, bytes)
     }
 
@@ -372,7 +384,7 @@ impl Catalog {
     }
 
     /// Changes the retention settings. If that changes which keys are kept, it visits every object.
-    pub(crate) fn change_retention(&self, change: impl FnOnce(&mut Retention)) {
+    pub fn change_retention(&self, change: impl FnOnce(&mut Retention)) {
         let mut ring = self.ring();
         let before = self.retention();
         let mut after = Retention::clone(&before);
@@ -415,12 +427,12 @@ impl Catalog {
     }
 
     /// Returns the number of objects.
-    pub(crate) fn len(&self) -> usize {
+    pub fn count(&self) -> usize {
         self.ring().len()
     }
 
     /// Returns a tenant's usage, or the total usage if `prefix` is empty.
-    pub(crate) fn tally(&self, prefix: &Prefix) -> Tally {
+    pub fn tally(&self, prefix: &Prefix) -> Tally {
         self.ring().tally(prefix)
     }
 
@@ -436,7 +448,7 @@ impl Catalog {
     ///
     /// A full walk visits every key that existed throughout it, because a new object takes over the
     /// slot of the one it replaces.
-    pub(crate) fn walk(
+    pub fn walk(
         &self,
         prefix: &Prefix,
         from: usize,
@@ -460,18 +472,14 @@ impl Catalog {
 
     /// Walks all objects like [`Self::walk`], but returns weak references, so that a slow caller
     /// does not keep evicted objects in memory.
-    pub(crate) fn walk_weak(
-        &self,
-        from: usize,
-        count: usize,
-    ) -> (Vec<Weak<Object>>, Option<usize>) {
+    pub fn walk_weak(&self, from: usize, count: usize) -> (Vec<Weak<Object>>, Option<usize>) {
         let (objects, next) = self.walk(&Prefix::default(), from, count);
         let objects = objects.iter().map(Arc::downgrade).collect();
         (objects, next)
     }
 
     /// Calls `act` on every object, in batches. Objects can be inserted and removed concurrently.
-    pub(crate) fn for_each(&self, mut act: impl FnMut(Arc<Object>)) {
+    pub fn for_each(&self, mut act: impl FnMut(Arc<Object>)) {
         const BATCH: usize = 1_000;
         let mut from = Some(0);
         while let Some(slot) = from {

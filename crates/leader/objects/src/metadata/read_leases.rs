@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use infinicache_host::hash::DashMap;
+use infinicache_host::{clock, hash::DashMap};
 use infinicache_wire::WriteId;
 
 use crate::object::ObjectRef;
@@ -19,9 +19,9 @@ pub(crate) const READ_LEASE_TIME: Duration = infinicache_pool::ROUTE_LIFETIME;
 /// The maximum number of active leases. Further reads proceed without one.
 const MAX_LEASES: usize = 100_000;
 
-/// The active leases, by ID.
+/// The leases that keep objects alive while other processes read them, by ID.
 #[derive(Debug, Default)]
-pub(crate) struct ReadLeases {
+pub struct ReadLeases {
     active: DashMap<u64, ReadLease>,
     by_write: DashMap<WriteId, Vec<u64>>,
     last: AtomicU64,
@@ -36,14 +36,14 @@ struct ReadLease {
 
 impl ReadLeases {
     /// Grants a lease on `found` and returns its ID, or `None` if there are too many leases.
-    pub(crate) fn grant(&self, found: &ObjectRef, now: Instant) -> Option<u64> {
+    pub fn grant(&self, found: &ObjectRef) -> Option<u64> {
         if self.active.len() >= MAX_LEASES {
             return None;
         }
         let number = self.last.fetch_add(1, Relaxed) + 1;
         let lease = ReadLease {
             found: found.clone(),
-            until: now + READ_LEASE_TIME,
+            until: clock::now() + READ_LEASE_TIME,
         };
         self.active.insert(number, lease);
         let write = found.0.write();
@@ -52,7 +52,7 @@ impl ReadLeases {
     }
 
     /// Releases a lease.
-    pub(crate) fn release(&self, lease: u64) {
+    pub fn release(&self, lease: u64) {
         let Some((_, ended)) = self.active.remove(&lease) else {
             return;
         };
@@ -67,7 +67,7 @@ impl ReadLeases {
     }
 
     /// Returns whether a lease is still active.
-    pub(crate) fn is_active(&self, lease: u64) -> bool {
+    pub fn is_active(&self, lease: u64) -> bool {
         self.active.contains_key(&lease)
     }
 
@@ -77,13 +77,13 @@ impl ReadLeases {
     }
 
     /// Returns the leases on the object that `write` stored, oldest first.
-    pub(crate) fn of_write(&self, write: WriteId) -> Vec<u64> {
+    pub fn of_write(&self, write: WriteId) -> Vec<u64> {
         let leases = self.by_write.get(&write);
         leases.map(|leases| leases.clone()).unwrap_or_default()
     }
 
     /// Returns the object that `write` stored, if a lease keeps it alive.
-    pub(crate) fn leased(&self, write: WriteId) -> Option<ObjectRef> {
+    pub fn leased(&self, write: WriteId) -> Option<ObjectRef> {
         let mut leases = self.of_write(write).into_iter();
         leases.find_map(|lease| Some(self.active.get(&lease)?.found.clone()))
     }

@@ -1,10 +1,12 @@
 //! Gives open writes what their labels store besides the key: attributes and content.
 
+use std::sync::Arc;
+
 use infinicache_engine::Error;
 use infinicache_wire::{Attributes, WriteId, inventory::MAX_LABEL};
 
 use super::open::Writes;
-use crate::object::{Content, labels::label_length};
+use crate::object::{Content, Extent, labels::label_length};
 
 impl Writes {
     /// Makes an empty write the head of `content`, and reserves space for its label.
@@ -12,11 +14,7 @@ impl Writes {
     /// # Errors
     ///
     /// [`Error::OutOfMemory`] if the members have no space.
-    pub(crate) async fn set_content(
-        &self,
-        id: WriteId,
-        content: Option<Content>,
-    ) -> Result<(), Error> {
+    pub async fn set_content(&self, id: WriteId, content: Option<Content>) -> Result<(), Error> {
         let write = self.open.get(id).ok_or(Error::NoWrite)?;
         write.set_content(&mut write.state(), content);
         self.ensure_capacity(id, 0).await.map(drop)
@@ -28,7 +26,7 @@ impl Writes {
     ///
     /// [`Error::Refused`] if they do not fit in a label with the key, or differ from those of an
     /// earlier attempt to commit. [`Error::OutOfMemory`] if the members have no space.
-    pub(crate) async fn set_attributes(
+    pub async fn set_attributes(
         &self,
         id: WriteId,
         size: u64,
@@ -50,5 +48,12 @@ impl Writes {
             write.set_attributes(&mut state, attributes.cloned());
         }
         self.ensure_capacity(id, size).await.map(drop)
+    }
+
+    /// Makes the commit of an open write store the object of `extent`.
+    pub fn write_as_extent(&self, write: WriteId, extent: &Arc<Extent>) -> Result<(), Error> {
+        let write = self.open.get(write).ok_or(Error::NoWrite)?;
+        write.state().content = Some(Content::Extent(Arc::downgrade(extent)));
+        Ok(())
     }
 }

@@ -2,23 +2,28 @@
 
 use std::{ops::Range, sync::Arc};
 
-use super::Objects;
-use crate::object::{Object, OriginRecord, Slice};
+use super::{Objects, origin_objects::OriginObjects};
+use crate::{
+    metadata::catalog::Catalog,
+    object::{Object, OriginRecord, Slice},
+};
 
-impl Objects {
+impl OriginObjects {
     /// Returns whether any of the object is on the nodes or in the backing store.
     pub fn has_bytes(&self, origin: &OriginRecord) -> bool {
+        let catalog = &self.metadata.catalog;
         // From the end, because the first extents are evicted first.
         let mut slices = origin.slices_from(0).iter().rev();
         // The head is all that there is to store of an empty write, and an empty file belongs to its pinned model.
-        origin.record.size == 0 && (origin.written.is_some() || self.is_pinned(&origin.key))
+        origin.record.size == 0
+            && (origin.written.is_some() || catalog.retention().is_pinned(&origin.key))
             || slices.any(|slice| self.has_extent(slice))
-            || origin.page_keys().any(|key| self.stored(&key).is_some())
+            || origin.page_keys().any(|key| catalog.peek(&key).is_some())
     }
 
     /// Returns the parts of the object that are not on the nodes.
     pub fn missing_on_nodes(&self, origin: &OriginRecord) -> Vec<Range<u64>> {
-        self.gaps(origin, &(0..origin.record.size), Self::on_nodes)
+        self.gaps(origin, &(0..origin.record.size), Catalog::peek_on_nodes)
     }
 
     /// Returns the total length of those parts.
@@ -29,7 +34,7 @@ impl Objects {
 
     /// Returns how many bytes of `range` are neither on the nodes nor in the backing store.
     pub fn missing_bytes(&self, origin: &OriginRecord, range: &Range<u64>) -> u64 {
-        let gaps = self.gaps(origin, range, Self::stored);
+        let gaps = self.gaps(origin, range, Catalog::peek);
         gaps.iter().map(|gap| gap.end - gap.start).sum()
     }
 
@@ -38,11 +43,12 @@ impl Objects {
         &self,
         origin: &OriginRecord,
         range: &Range<u64>,
-        find_page: fn(&Self, &[u8]) -> Option<Arc<Object>>,
+        find_page: fn(&Catalog, &[u8]) -> Option<Arc<Object>>,
     ) -> Vec<Range<u64>> {
+        let catalog = &self.metadata.catalog;
         let record = &origin.record;
         let known = origin.known_pages(record.pages_of(range));
-        let has_page = |index: &u64| find_page(self, &origin.page_key(*index)).is_some();
+        let has_page = |index: &u64| find_page(catalog, &origin.page_key(*index)).is_some();
         let pages = known
             .into_iter()
             .filter(has_page)
@@ -69,9 +75,20 @@ impl Objects {
 
     /// Returns whether all of `range` is on the nodes or in the backing store.
     pub fn has_range(&self, origin: &OriginRecord, range: &Range<u64>) -> bool {
-        self.gaps(origin, range, Self::stored).is_empty()
+        self.gaps(origin, range, Catalog::peek).is_empty()
     }
 
+    /// Returns whether every byte of the object is on the nodes or in the backing store.
+    pub fn has_all(&self, origin: &OriginRecord) -> bool {
+        self.has_range(origin, &(0..origin.record.size))
+    }
+
+    fn has_extent(&self, slice: &Slice) -> bool {
+        self.metadata.catalog.peek(slice.extent.key()).is_some()
+    }
+}
+
+impl Objects {
     /// Returns the extents that another value can list to get `range` of `object`, or `None` unless
     /// extents have all of those bytes.
     pub fn shared_slices(&self, object: &Object, range: Range<u64>) -> Option<Vec<Slice>> {
@@ -79,15 +96,16 @@ impl Objects {
             let list = object.extents().filter(|list| list.is_composed())?;
             return Some(list.slices(range, usize::MAX));
         };
-        if !self.gaps(origin, &range, |_, _| None).is_empty() {
+        if !self
+            .shared
+            .origins
+            .gaps(origin, &range, |_, _| None)
+            .is_empty()
+        {
             return None;
         }
         let slices = origin.slices_from(range.start).iter();
         let within = slices.take_while(|slice| slice.range.start < range.end);
         Some(within.map(|slice| slice.clip(&range)).collect())
-    }
-
-    fn has_extent(&self, slice: &Slice) -> bool {
-        self.stored(slice.extent.key()).is_some()
     }
 }

@@ -208,11 +208,12 @@ impl Composer<'_> {
         };
         let cache = self.cache;
         let retention = cache.shared.metadata.catalog.retention();
+        let placement = &cache.shared.writes.placement;
         let policy = |key: ObjectKey<'_>| {
-            let code = cache.full_code(key, None);
+            let code = placement.full_code(key, None);
             (
                 code,
-                cache.classes_for(key.bytes),
+                placement.classes_for(key.bytes),
                 retention.worth_of_key(key),
             )
         };

@@ -69,7 +69,7 @@ fn drop_values_without(cache: &Objects, extent: &Extent) -> bool {
         if let Some(head) = catalog.peek(&owner.key)
             && let Some(origin) = head.origin_record()
             && !origin.slices_from(0).is_empty()
-            && !cache.has_bytes(origin)
+            && !cache.shared.origins.has_bytes(origin)
         {
             // Eviction has spared it for the sake of the extents.
             cache.shared.deletes.park(&head);

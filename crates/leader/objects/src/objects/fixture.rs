@@ -8,7 +8,7 @@ use infinicache_membership::Epoch;
 use infinicache_pool::fixture::{Pool, TIMING};
 use infinicache_wire::{MemberId, Version, WriteId};
 
-use super::{Channels, ObjectSettings, Objects};
+use super::{ObjectParts, ObjectSettings, Objects};
 use crate::{
     gc_queue::GcTask,
     metadata::catalog::ring::recency::{Order, Scope},
@@ -21,8 +21,8 @@ pub struct OneNode {
     pub pool: Pool,
     /// The cache under test.
     pub cache: Objects,
-    /// Its channels.
-    pub channels: Channels,
+    /// Its parts.
+    pub parts: ObjectParts,
     /// The node's member.
     pub member: MemberId,
 }
@@ -56,11 +56,11 @@ impl OneNode {
 
             buffer_bytes: 1 << 20,
         };
-        let (cache, channels) = Objects::new(settings, pool.nodes.clone(), Vec::new());
+        let (cache, parts) = Objects::new(settings, pool.nodes.clone(), Vec::new());
         Self {
             pool,
             cache,
-            channels,
+            parts,
             member,
         }
     }

@@ -9,11 +9,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use infinicache_engine::{Error, WriteOptions};
 use infinicache_host::{boxed, clock, fail_point, task};
-use infinicache_keys::{
-    database::Database,
-    internal_key::{FlushScope, InternalKey},
-    tenant::Prefix,
-};
+use infinicache_keys::{database::Database, internal_key::FlushScope, tenant::Prefix};
 use tracing::debug;
 
 use super::{BATCH_SIZE, Objects};
@@ -130,7 +126,7 @@ impl Objects {
             self.confirm_flush().await?;
         }
         for flush in flushes {
-            self.delete(&marker_key(&flush)).await?;
+            self.delete(&flush.marker_key()).await?;
             catalog.end_flush(&flush);
         }
         Ok(())
@@ -140,7 +136,7 @@ impl Objects {
         if fail_point("flush_marker") {
             return Ok(());
         }
-        let key = marker_key(flush);
+        let key = flush.marker_key();
         self.put(&key, Bytes::new(), &WriteOptions::default())
             .await?;
         let marker = self
@@ -226,9 +222,4 @@ impl Objects {
         }
         self.shared.quorum.confirm_lease().await
     }
-}
-
-/// Returns the key of the object that records `flush`.
-pub(super) fn marker_key(flush: &Flush) -> Bytes {
-    InternalKey::Flush(flush.scope.clone(), flush.version).encode()
 }

@@ -9,14 +9,14 @@ use infinicache_host::{boxed, fail_point};
 use infinicache_wire::{ChunkId, MemberId, Version, WriteId, write_reference::WriteReference};
 use tracing::info;
 
-use super::{Objects, duplicate::duplicate_write};
+use super::{Objects, duplicate::duplicate_write, open::Writes};
 use crate::capacity::open_writes::OpenWrite;
 
-impl Objects {
+impl Writes {
     /// Returns whether `chunk` belongs to an open write and is placed on `member`. If so, resets
     /// the write's idle timer.
     pub fn admit_unit(&self, chunk: ChunkId, member: MemberId) -> bool {
-        let write = self.shared.writes.open().get(chunk.write);
+        let write = self.open.get(chunk.write);
         let write = write.filter(|write| write.is_on(chunk.index, member));
         write.inspect(|write| write.touch()).is_some()
     }
@@ -24,20 +24,17 @@ impl Objects {
     /// Keeps open writes and read leases alive when their connections close, so that the next
     /// leader can adopt them.
     pub fn begin_handover(&self) {
-        self.shared.writes.open().hand_over();
+        self.open.hand_over();
     }
 
-    /// Returns the last version that this leader assigned. Its commit may still be in progress.
-    pub fn last_commit(&self) -> Version {
-        Version {
-            epoch: self.settings().epoch.get(),
-            counter: self.shared.commits.last_counter.load(Relaxed),
-        }
+    /// Returns whether [`Self::begin_handover`] was called.
+    pub fn is_handing_over(&self) -> bool {
+        self.open.is_handing_over()
     }
 
     /// Returns the reference that a front sends in place of the value of an open write.
-    pub fn write_reference(&self, write: WriteId) -> Option<String> {
-        let open = self.shared.writes.open().get(write)?;
+    pub fn reference(&self, write: WriteId) -> Option<String> {
+        let open = self.open.get(write)?;
         let holders = open.state().members.iter().map(|it| it.instance).collect();
         let data = open.code.data() as u8;
         Some(
@@ -49,10 +46,15 @@ impl Objects {
             .to_string(),
         )
     }
+}
 
-    /// Returns whether [`Self::begin_handover`] was called.
-    pub fn is_handing_over(&self) -> bool {
-        self.shared.writes.open().is_handing_over()
+impl Objects {
+    /// Returns the last version that this leader assigned. Its commit may still be in progress.
+    pub fn last_commit(&self) -> Version {
+        Version {
+            epoch: self.settings().epoch.get(),
+            counter: self.shared.commits.last_counter.load(Relaxed),
+        }
     }
 
     /// Assigns `key` to a write whose units a front has sent, and returns it ready to commit.

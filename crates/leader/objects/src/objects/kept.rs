@@ -1,25 +1,45 @@
-//! The space for pins and for values with `evict=never`, which must fit even after nodes are lost.
+//! [`Room`]: how much the pool can hold. Pins and values with `evict=never` must fit even after nodes are lost.
 
 use std::{
     iter,
     sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
 };
 
 use infinicache_erasure::Code;
 use infinicache_host::boxed;
 use infinicache_keys::database::Database;
-use infinicache_pool::Usable;
+use infinicache_pool::{Nodes, Usable};
 use infinicache_tiers::kept::{self, FREE_OVERHEAD_PERCENT, without_parity};
-use infinicache_wire::{NodeClass, Version, cache_report::KeptReport, hidden_database::PINS_KEY};
+use infinicache_wire::{
+    NodeClass, Version,
+    cache_report::{KeptReport, KeptSize},
+    hidden_database::PINS_KEY,
+};
 
-use super::Objects;
+use super::{chunk_holders::ChunkHolders, placement::Placement, reservation::Reservations};
 use crate::{
+    capacity::growth::Growth,
     hosts::awake::AwakeHosts,
-    metadata::catalog::retention::{Pinned, Retention, Worth},
+    metadata::{Metadata, catalog::retention::Pinned},
     object::{ChunkReclaimer, Object},
 };
 
-impl Objects {
+/// The capacity of the pool, and the share of it that objects which are never evicted take.
+pub struct Room {
+    pub(super) metadata: Arc<Metadata>,
+    pub(super) nodes: Nodes,
+    pub(super) placement: Arc<Placement>,
+    pub(super) growth: Arc<Growth>,
+    pub(super) reservations: Arc<Reservations>,
+    pub(super) holders: ChunkHolders,
+    /// The pool's full erasure code.
+    pub(super) code: Code,
+    /// Node capacity in bytes to assume until a node reports its own.
+    pub(super) presumed_capacity: u64,
+}
+
+impl Room {
     /// Returns the capacity of all usable nodes of `class`, including those that are asleep. A node
     /// that has never reported its capacity counts as `unknown` bytes.
     pub fn class_capacity(&self, class: NodeClass, unknown: u64) -> u64 {
@@ -34,17 +54,16 @@ impl Objects {
                 known => known,
             }
         };
-        let usable = self.shared.nodes.availability().usable_in(class);
+        let usable = self.nodes.availability().usable_in(class);
         usable.into_iter().map(capacity).collect()
     }
 
     /// Returns the capacities of the nodes of `class`, and of those that the operator may still create.
     pub(super) fn max_capacities(&self, class: NodeClass) -> Vec<u64> {
-        let presumed = self.settings().presumed_capacity;
+        let presumed = self.presumed_capacity;
         let mut nodes = self.node_capacities(class, presumed);
         if class.is_memory() {
             let uncreated = self
-                .shared
                 .nodes
                 .platform()
                 .max_nodes()
@@ -57,12 +76,12 @@ impl Objects {
 
     /// Returns how many bytes of values like `key` with `size` bytes the current nodes can hold.
     pub fn capacity_for(&self, key: &[u8], size: u64) -> u64 {
-        let placement = &self.shared.writes.placement;
-        let full = placement.full_code(self.classify(key), Some(size));
+        let placement = &self.placement;
+        let full = placement.full_code(self.metadata.classify(key), Some(size));
         let mut capacity = 0;
         for class in placement.classes_for(key) {
             if let Ok(code) = placement.narrowed(placement.grown_code(full, class), class) {
-                let raw = self.class_capacity(class, self.settings().presumed_capacity);
+                let raw = self.class_capacity(class, self.presumed_capacity);
                 capacity += raw / code.width() as u64 * code.data() as u64;
             }
         }
@@ -72,108 +91,62 @@ impl Objects {
     /// Returns how many bytes of large values fit once the pool has grown to its maximum.
     pub fn max_room(&self) -> u64 {
         let mut room = 0;
-        for class in self.shared.writes.placement.classes() {
-            room += kept::room_without_losses(&self.max_capacities(class), self.settings().code);
+        for class in self.placement.classes() {
+            room += kept::room_without_losses(&self.max_capacities(class), self.code);
         }
         room
     }
 
     /// Starts all nodes that `bytes` of further values like `key` need, without waiting for them.
     pub fn expect_bytes(&self, key: &[u8], bytes: u64) {
-        if bytes > 0 && self.shared.writes.placement.classes_for(key)[0].is_memory() {
-            self.shared.writes.growth.expect(bytes);
+        if bytes > 0 && self.placement.classes_for(key)[0].is_memory() {
+            self.growth.expect(bytes);
         }
     }
 
     /// Like [`Self::expect_bytes`], and waits for as long as those nodes keep arriving.
     #[boxed]
     pub async fn until_grown_for(&self, key: &[u8], bytes: u64) {
-        if bytes > 0 && self.shared.writes.placement.classes_for(key)[0].is_memory() {
-            self.shared.writes.growth.until_grown_for(bytes).await;
+        if bytes > 0 && self.placement.classes_for(key)[0].is_memory() {
+            self.growth.until_grown_for(bytes).await;
         }
     }
 
     /// Returns whether further nodes may start on further hosts, and so allow a wider code.
     pub fn may_gain_hosts(&self) -> bool {
-        let code = self.settings().code;
+        let code = self.code;
         let class = NodeClass::Memory;
-        let members = self.shared.nodes.members().all();
+        let members = self.nodes.members().all();
         let awake = members
             .iter()
             .filter(|member| member.class == class)
             .count();
-        self.shared.writes.placement.grown_code(code, class) != code
-            && awake == AwakeHosts::of(&self.shared.nodes, class).all.hosts()
+        self.placement.grown_code(code, class) != code
+            && awake == AwakeHosts::of(&self.nodes, class).all.hosts()
             && awake < self.max_capacities(class).len()
-    }
-
-    /// Wakes nodes if none is awake, waits as long as a write would, and returns whether one is awake.
-    #[boxed]
-    pub async fn wake_first_nodes(&self) -> bool {
-        let is_awake = || !self.shared.nodes.members().all().is_empty();
-        if !is_awake() {
-            // This write is never committed.
-            let key = Database::UPLOADS.encode(PINS_KEY.as_bytes());
-            let _ = self.upload_head(&key, None, None).await;
-        }
-        is_awake()
-    }
-
-    /// Returns whether a stored key is that of a pinned object, or of one of its pages.
-    pub fn is_pinned(&self, key: &[u8]) -> bool {
-        self.retention().is_pinned(key)
-    }
-
-    /// Returns what the eviction of `object` costs.
-    pub fn worth(&self, object: &Object) -> Worth {
-        self.retention().worth(object)
-    }
-
-    /// Returns the current reasons to keep objects, for a caller that judges many.
-    pub fn retention(&self) -> Arc<Retention> {
-        self.shared.metadata.catalog.retention()
-    }
-
-    /// Changes the retention settings. If that changes which keys are kept, it visits every object.
-    pub fn change_retention(&self, change: impl FnOnce(&mut Retention)) {
-        self.shared.metadata.catalog.change_retention(change);
     }
 
     /// Returns whether another `bytes` that are never evicted would fit after the loss of nodes.
     pub fn may_keep(&self, bytes: u64) -> bool {
-        self.shared.metadata.may_keep(bytes)
-    }
-
-    /// Returns whether `object` has bytes of an origin, and the leader has yet to read its predecessor's pins.
-    pub fn may_be_pinned(&self, object: &Object) -> bool {
-        self.shared.metadata.may_be_pinned(object)
-    }
-
-    /// Returns whether a stored key is pinned, or the leader has yet to read its predecessor's pins.
-    pub fn is_or_may_be_pinned(&self, key: &[u8]) -> bool {
-        self.shared.metadata.is_or_may_be_pinned(key)
+        self.metadata.may_keep(bytes)
     }
 
     /// Returns whether the leader has yet to read its predecessor's pins.
     pub fn has_unread_pins(&self) -> bool {
-        self.shared.metadata.has_unread_pins()
+        self.metadata.has_unread_pins()
     }
 
     /// Returns whether the catalog follows the current list of pins.
     pub fn has_applied_pins(&self) -> bool {
-        *self.shared.metadata.applied_pins.lock() == self.pins_version()
+        *self.metadata.applied_pins.lock() == self.pins_version()
     }
 
     /// Returns how much must stay on the nodes, and how much may. Also updates the limit on writes.
     pub fn kept(&self) -> KeptReport {
-        let (metadata, settings) = (&self.shared.metadata, self.settings());
+        let metadata = &self.metadata;
         let mut room = 0;
-        for class in self.shared.writes.placement.classes() {
-            let grown = self
-                .shared
-                .writes
-                .placement
-                .grown_code(settings.code, class);
+        for class in self.placement.classes() {
+            let grown = self.placement.grown_code(self.code, class);
             room += kept::room(self.max_capacities(class), grown);
         }
         let code = self.kept_code();
@@ -192,18 +165,14 @@ impl Objects {
     /// Returns the code that large values get in the grown memory class, by which room is converted to memory.
     pub fn kept_code(&self) -> Code {
         let class = NodeClass::Memory;
-        let code = self
-            .shared
-            .writes
-            .placement
-            .grown_code(self.settings().code, class);
+        let code = self.placement.grown_code(self.code, class);
         code.for_nodes(self.max_capacities(class).len())
             .unwrap_or(code)
     }
 
     /// Replaces the set of pinned keys.
     pub fn set_pinned(&self, pinned: Pinned) {
-        let catalog = &self.shared.metadata.catalog;
+        let catalog = &self.metadata.catalog;
         let has_changed = catalog
             .retention()
             .pinned
@@ -211,26 +180,40 @@ impl Objects {
             .unwrap_or(&Pinned::default())
             != &pinned;
         catalog.change_retention(|it| it.pinned = Some(pinned));
-        *self.shared.metadata.applied_pins.lock() = self.pins_version();
+        *self.metadata.applied_pins.lock() = self.pins_version();
         // Small objects that were cached before their pin get their parity now.
         if has_changed {
             catalog.for_each(|object| {
                 if self.lacks_parity(&object) {
-                    self.shared.reclaimer.repair(object);
+                    self.holders.reclaimer.repair(object);
                 }
             });
         }
     }
 
     fn lacks_parity(&self, page: &Object) -> bool {
-        page.is_page()
-            && !page.residence.is_parked()
-            && self.shared.holders.has_reduced_parity(page)
+        page.is_page() && !page.residence.is_parked() && self.holders.has_reduced_parity(page)
     }
 
     /// Returns the version of the list of pins, if there is one. Does not count as a use of the cache.
     pub fn pins_version(&self) -> Option<Version> {
         let key = Database::UPLOADS.encode(PINS_KEY.as_bytes());
-        Some(self.shared.metadata.peek(&key)?.0.version())
+        Some(self.metadata.peek(&key)?.0.version())
+    }
+
+    /// Returns the size of the objects that are never evicted, without the extents that journals list.
+    pub fn kept_size(&self) -> KeptSize {
+        let catalog = &self.metadata.catalog;
+        let usage = catalog.kept();
+        KeptSize {
+            bytes: usage.bytes,
+            chunk_bytes: usage.footprint,
+            largest_chunk_bytes: catalog.largest_kept_chunk(),
+        }
+    }
+
+    /// Returns the time since a value was last evicted or parked for lack of space.
+    pub fn since_last_eviction(&self) -> Option<Duration> {
+        self.reservations.since_last_eviction()
     }
 }

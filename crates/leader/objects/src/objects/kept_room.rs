@@ -6,10 +6,10 @@ use infinicache_pool::{HostId, Usable};
 use infinicache_tiers::kept;
 use infinicache_wire::NodeClass;
 
-use super::{Objects, placement::Survive};
+use super::{kept::Room, placement::Survive};
 use crate::hosts::expected;
 
-impl Objects {
+impl Room {
     /// Returns how many bytes of values that must `survive` fit beside pins and `evict=never`, after the pool has lost
     /// as many nodes as it has parity.
     pub fn spare_room(&self, survive: Survive) -> u64 {
@@ -21,7 +21,7 @@ impl Objects {
         if survive == Survive::Nodes {
             return free;
         }
-        let classes = self.shared.writes.placement.classes().into_iter();
+        let classes = self.placement.classes().into_iter();
         let rooms = classes.filter_map(|class| self.room_across_hosts(class));
         // If nothing survives a host, writes get the usual code on their way through.
         let room = rooms.reduce(u64::saturating_add).unwrap_or(kept.room_bytes);
@@ -32,16 +32,15 @@ impl Objects {
 
     /// Returns the room of `class` for values that survive a host, or `None` if none can.
     fn room_across_hosts(&self, class: NodeClass) -> Option<u64> {
-        let code = self.settings().code;
+        let code = self.code;
         let capacities = self.max_capacities(class);
-        let usable = self.shared.nodes.availability().usable_in(class);
+        let usable = self.nodes.availability().usable_in(class);
         let host = |node: &Usable| HostId::of(&node.site.host);
         // The nodes that the operator has yet to create come last.
         let hosts = usable.iter().map(host).chain(iter::repeat(None));
         let nodes = Vec::from_iter(hosts.zip(capacities.iter().copied()));
         expected::room(&nodes, code).or_else(|| {
-            expected::may_survive(&self.shared.nodes, class, code)
-                .then(|| kept::room(capacities, code))
+            expected::may_survive(&self.nodes, class, code).then(|| kept::room(capacities, code))
         })
     }
 }

@@ -1,23 +1,16 @@
 //! Stores and merges [listed values](crate::object::extent_list).
 
-use std::{slice, sync::Arc};
+use std::slice;
 
 use bytes::Bytes;
 use infinicache_engine::{Error, Upload};
 use infinicache_host::boxed;
-use infinicache_wire::{Attributes, WriteId};
+use infinicache_wire::Attributes;
 
 use super::{Objects, value_reader::ValueReader};
-use crate::object::{Content, Extent, ExtentList, ObjectRef};
+use crate::object::{Content, ExtentList, ObjectRef};
 
 impl Objects {
-    /// Makes the commit of an open write store the object of `extent`.
-    pub fn write_as_extent(&self, write: WriteId, extent: &Arc<Extent>) -> Result<(), Error> {
-        let write = self.shared.writes.open().get(write).ok_or(Error::NoWrite)?;
-        write.state().content = Some(Content::Extent(Arc::downgrade(extent)));
-        Ok(())
-    }
-
     /// Returns the upload whose commit makes `list` the value of `key`. Without a list, the value
     /// is empty.
     #[boxed]

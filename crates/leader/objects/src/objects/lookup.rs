@@ -1,16 +1,13 @@
 //! Finds values by key, and lists keys.
 
-use std::{
-    sync::{Arc, Weak},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use infinicache_engine::{Error, Holders};
 use infinicache_host::{boxed, random};
-use infinicache_keys::{namespace::Namespace, tenant::Prefix};
+use infinicache_keys::{namespace::Namespace, role::ObjectKey};
 use infinicache_wire::{
-    Version,
+    NodeClass,
     control::Located,
     listing::{ListPage, ListRequest},
     token::Permission,
@@ -19,8 +16,8 @@ use infinicache_wire::{
 use super::Objects;
 use crate::{
     metadata::{
-        catalog::listing::Listing,
-        key_changes::{KeyChanges, WatchedKey},
+        catalog::{listing::Listing, retention::Retention},
+        key_changes::WatchedKey,
     },
     object::{Object, ObjectRef},
 };
@@ -59,11 +56,6 @@ impl Objects {
     /// Returns the object of a key, even if it expired or was flushed. Does not mark it as used.
     pub fn stored(&self, key: &[u8]) -> Option<Arc<Object>> {
         self.shared.metadata.catalog.peek(key)
-    }
-
-    /// Like [`Self::stored`], but ignores a parked object.
-    pub fn on_nodes(&self, key: &[u8]) -> Option<Arc<Object>> {
-        self.shared.metadata.catalog.peek_on_nodes(key)
     }
 
     /// Waits until a multi-key change that includes `key` has finished, so that it appears atomic.
@@ -184,17 +176,6 @@ impl Objects {
         self.shared.metadata.catalog.watch(key, self.now_ms())
     }
 
-    /// Returns whether every value that previous leaders committed after `version` is known to exist, or to have
-    /// been replaced.
-    pub fn has_kept_all_after(&self, version: Version) -> bool {
-        self.shared.metadata.catalog.removals().none_after(version)
-    }
-
-    /// Returns whether a value that this leader committed has been removed.
-    pub fn has_removed_any(&self) -> bool {
-        self.shared.metadata.catalog.removals().own() > 0
-    }
-
     /// Returns the chunks of `found`, with the tokens to read them.
     pub fn locate_chunks(&self, found: &ObjectRef) -> Located {
         let ObjectRef(object) = found;
@@ -223,45 +204,18 @@ impl Objects {
         }
     }
 
-    /// Calls `act` on every object, in batches. Objects can be inserted and removed concurrently.
-    pub fn for_each(&self, act: impl FnMut(Arc<Object>)) {
-        self.shared.metadata.catalog.for_each(act);
+    /// Returns the current reasons to keep objects, for a caller that judges many.
+    pub fn retention(&self) -> Arc<Retention> {
+        self.shared.metadata.catalog.retention()
     }
 
-    /// Returns up to `count` objects starting at slot `from`, and the next slot, or `None` at the
-    /// end. A non-empty `prefix` restricts the walk to that tenant.
-    pub fn walk(
-        &self,
-        prefix: &Prefix,
-        from: usize,
-        count: usize,
-    ) -> (Vec<Arc<Object>>, Option<usize>) {
-        self.shared.metadata.catalog.walk(prefix, from, count)
+    /// Derives the role of a stored key.
+    pub fn classify<'a>(&self, key: &'a [u8]) -> ObjectKey<'a> {
+        self.shared.metadata.classify(key)
     }
 
-    /// Walks all objects like [`Self::walk`], but returns weak references, so that a slow caller
-    /// does not keep evicted objects in memory.
-    pub fn walk_weak(&self, from: usize, count: usize) -> (Vec<Weak<Object>>, Option<usize>) {
-        self.shared.metadata.catalog.walk_weak(from, count)
-    }
-
-    /// Returns whether `object` is neither internal nor flushed.
-    pub fn is_visible(&self, object: &Object) -> bool {
-        self.shared.metadata.catalog.is_visible(object)
-    }
-
-    /// Returns whether `object` was flushed and is waiting to be deleted.
-    pub fn is_flushed(&self, object: &Object) -> bool {
-        self.shared.metadata.catalog.is_flushed(object)
-    }
-
-    /// Returns the registry of key watchers and listeners.
-    pub fn key_changes(&self) -> &KeyChanges {
-        self.shared.metadata.catalog.key_changes()
-    }
-
-    /// Returns the number of objects.
-    pub fn count(&self) -> usize {
-        self.shared.metadata.catalog.len()
+    /// Returns the class of the members that hold `object`, or memory if none does.
+    pub fn class_of(&self, object: &Object) -> NodeClass {
+        self.shared.holders.class_of(object)
     }
 }

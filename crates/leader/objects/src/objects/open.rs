@@ -45,9 +45,9 @@ pub struct Migration {
     pub is_optional: bool,
 }
 
-/// Opens and aborts writes. Clones share the same state.
+/// The open writes, which callers name by their IDs. Clones share the same state.
 #[derive(Clone)]
-pub(crate) struct Writes {
+pub struct Writes {
     pub(super) open: Arc<OpenWrites>,
     pub(super) tickets: Arc<Tickets>,
     pub(crate) placement: Arc<Placement>,
@@ -68,12 +68,17 @@ impl Writes {
         &self.open
     }
 
+    /// Returns an open write. Its bytes count toward its quotas for as long as the result exists.
+    pub fn find(&self, write: WriteId) -> Option<Arc<OpenWrite>> {
+        self.open.get(write)
+    }
+
     /// Checks that a value of `size` bytes is allowed.
     ///
     /// # Errors
     ///
     /// [`Error::Refused`] if it is too large.
-    pub(crate) fn check_length(&self, size: u64) -> Result<(), Error> {
+    pub fn check_length(&self, size: u64) -> Result<(), Error> {
         if size <= self.max_object_bytes {
             return Ok(());
         }
@@ -81,7 +86,7 @@ impl Writes {
     }
 
     /// Like [`Self::check_length`], for a value that is composed of parts.
-    pub(crate) fn check_composed_length(&self, size: u64) -> Result<(), Error> {
+    pub fn check_composed_length(&self, size: u64) -> Result<(), Error> {
         if size <= self.max_composed_bytes {
             return Ok(());
         }

@@ -121,7 +121,8 @@ impl Objects {
     }
 
     async fn commit_piece(&self, upload: Upload<Self>, piece: &Slice) -> Result<(), Error> {
-        self.write_as_extent(upload.write(), &piece.extent)?;
+        self.writes()
+            .write_as_extent(upload.write(), &piece.extent)?;
         Self::commit_upload(upload, &WriteOptions::default())
             .await
             .map(drop)

@@ -74,8 +74,8 @@ pub(super) struct PlacementPolicy {
     pub(super) seed: u64,
 }
 
-/// Chooses members.
-pub(crate) struct Placement {
+/// The choice of classes, codes and members for chunks.
+pub struct Placement {
     policy: PlacementPolicy,
     growth: Arc<Growth>,
     nodes: Nodes,
@@ -112,7 +112,7 @@ impl Placement {
 
     /// Returns the classes that can hold values, fastest first: memory, and those with enough nodes
     /// for full parity.
-    pub(crate) fn classes(&self) -> Vec<NodeClass> {
+    pub fn classes(&self) -> Vec<NodeClass> {
         if !self.has_classes() {
             return vec![NodeClass::Memory];
         }
@@ -123,7 +123,7 @@ impl Placement {
 
     /// Returns the classes to try for `key`, in order: the preferred one, the slower ones, then the
     /// faster ones.
-    pub(crate) fn classes_for(&self, key: &[u8]) -> Vec<NodeClass> {
+    pub fn classes_for(&self, key: &[u8]) -> Vec<NodeClass> {
         let mut classes = self.classes();
         if key.len() > MAX_KEY_LEN_ON_DISK {
             classes.truncate(1);
@@ -135,7 +135,7 @@ impl Placement {
     }
 
     /// Returns the code for a value of `key`, narrowed to the available nodes and hosts of `class`.
-    pub(crate) fn code_for(
+    pub fn code_for(
         &self,
         key: ObjectKey<'_>,
         class: NodeClass,
@@ -184,7 +184,7 @@ impl Placement {
     }
 
     /// Returns the code for a value of `key` in a pool of full width.
-    pub(crate) fn full_code(&self, key: ObjectKey<'_>, size: Option<u64>) -> Code {
+    pub fn full_code(&self, key: ObjectKey<'_>, size: Option<u64>) -> Code {
         let usual = self
             .metadata
             .policies
@@ -455,7 +455,7 @@ impl Placement {
     /// Finds `width` members on nodes other than `holders` and `avoided`, waking nodes if necessary.
     /// The holders count toward the spread over hosts and zones.
     #[boxed]
-    pub(crate) async fn place(
+    pub async fn place(
         &self,
         class: NodeClass,
         width: usize,
@@ -495,7 +495,7 @@ impl Placement {
 
     /// Picks one of the `members` that match `is_wanted`, for a chunk of a value whose other chunks
     /// are on `others`. Returns `None` if that would worsen the spread over hosts and zones.
-    pub(crate) fn choose<'a>(
+    pub fn choose<'a>(
         &self,
         members: &[&'a Arc<Member>],
         is_wanted: impl Fn(&Member) -> bool,
@@ -520,7 +520,8 @@ impl Placement {
     }
 
     /// Wakes enough nodes for `bytes` of values like `key`. Returns how many of them are awake.
-    pub(crate) async fn warm(&self, key: &[u8], bytes: u64) -> Result<usize, Error> {
+    #[boxed]
+    pub async fn warm(&self, key: &[u8], bytes: u64) -> Result<usize, Error> {
         let class = self.classes_for(key)[0];
         let key = self.metadata.classify(key);
         if let Some(code) = self.code_if_narrowed(key, class, None) {
@@ -551,7 +552,7 @@ impl Placement {
     }
 
     /// Returns whether at least `nodes` nodes of `class` have `bytes` free.
-    pub(crate) fn has_free_space(&self, class: NodeClass, nodes: usize, bytes: u64) -> bool {
+    pub fn has_free_space(&self, class: NodeClass, nodes: usize, bytes: u64) -> bool {
         let usable = self.nodes.availability().usable_in(class);
         let fitting = usable.iter().filter(|it| self.candidate(it).free >= bytes);
         fitting.count() >= nodes

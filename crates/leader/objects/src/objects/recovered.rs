@@ -6,15 +6,19 @@ use infinicache_host::{clock, fail_point};
 use infinicache_membership::recovered_state::RecoveredObject;
 use infinicache_wire::{ChunkId, MemberId, Request, Version};
 
-use super::{
-    Objects, chunk_holders::ChunkHolders, flush::marker_key, recovered_internal::RecoveredInternal,
-};
+use super::{chunk_holders::ChunkHolders, recovered_internal::RecoveredInternal};
 use crate::{
     gc_queue::GcTask,
     object::{ChunkReclaimer, Object},
 };
 
-impl Objects {
+/// The steps by which a new leader fills its catalog. Clones share the same state.
+#[derive(Clone)]
+pub struct Takeover {
+    pub(super) holders: ChunkHolders,
+}
+
+impl Takeover {
     /// Starts a term after a takeover. `removed` is the newest version that previous leaders removed, if that is known.
     ///
     /// The `superseded` chunks are deleted ahead of any request that changes the versions that cover them.
@@ -24,13 +28,10 @@ impl Objects {
         removed: Option<Version>,
         superseded: &[(MemberId, ChunkId)],
     ) {
-        self.shared
-            .metadata
-            .catalog
-            .removals()
-            .begin(epoch, removed);
+        let catalog = &self.holders.metadata.catalog;
+        catalog.removals().begin(epoch, removed);
         for &(member, chunk) in superseded {
-            if let Some(member) = self.shared.nodes.members().get(member) {
+            if let Some(member) = self.holders.members.get(member) {
                 member.piggyback(Request::Delete { chunk, removed: 0 }, clock::now());
             }
         }
@@ -38,12 +39,12 @@ impl Objects {
 
     /// Inserts recovered objects into the catalog. Returns how many of them are missing chunks.
     pub fn adopt(&self, recovered: Vec<RecoveredObject<MemberId>>) -> usize {
-        self.shared.holders.adopt(recovered)
+        self.holders.adopt(recovered)
     }
 
     /// Marks all chunks on `member` as lost.
     pub fn lose_member(&self, member: MemberId) {
-        self.shared.holders.lose_member(member);
+        self.holders.lose_member(member);
     }
 
     /// Frees the recovered values and chunks that no key needs.
@@ -54,17 +55,17 @@ impl Objects {
     ) {
         obsolete
             .iter()
-            .for_each(|value| self.shared.holders.delete_obsolete(value));
+            .for_each(|value| self.holders.delete_obsolete(value));
         for (member, chunk) in orphans {
-            self.shared.metadata.tombstones.add_orphan(chunk, member);
-            self.shared.reclaimer.push(GcTask::Free(chunk, member));
+            self.holders.metadata.tombstones.add_orphan(chunk, member);
+            self.holders.reclaimer.push(GcTask::Free(chunk, member));
         }
     }
 }
 
 impl ChunkHolders {
     /// Inserts recovered objects into the catalog. Returns how many of them are missing chunks.
-    pub(crate) fn adopt(&self, recovered: Vec<RecoveredObject<MemberId>>) -> usize {
+    fn adopt(&self, recovered: Vec<RecoveredObject<MemberId>>) -> usize {
         let mut degraded = 0;
         let members = self.members.all().into_iter();
         let members: BTreeMap<_, _> = members.map(|member| (member.id, member)).collect();
@@ -99,7 +100,7 @@ impl ChunkHolders {
             }
         }
         for flush in self.metadata.catalog.flushes() {
-            if let Some(marker) = self.metadata.catalog.peek(&marker_key(&flush)) {
+            if let Some(marker) = self.metadata.catalog.peek(&flush.marker_key()) {
                 flush.marker.get_or_init(|| marker);
             }
         }

@@ -13,7 +13,7 @@ const HEADS_BYTES: u64 = 8 << 10;
 
 impl Writes {
     /// Returns whether every memory node can take a head without evicting a recently used only copy.
-    pub(crate) fn has_room_for_heads(&self) -> bool {
+    pub fn has_room_for_heads(&self) -> bool {
         let members = self.deletes.quorum.members.all().into_iter();
         let full = members.filter(|member| {
             member.class.is_memory()

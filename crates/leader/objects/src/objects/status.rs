@@ -3,30 +3,14 @@
 use std::sync::Arc;
 
 use infinicache_keys::tenant::Prefix;
-use infinicache_membership::read_quorum;
 use infinicache_pool::Member;
-use infinicache_wire::{
-    NodeClass,
-    cache_report::{HostReport, KeptSize},
-};
+use infinicache_wire::{NodeClass, cache_report::HostReport};
 use prometheus_client::registry::Registry;
 
 use super::Objects;
 use crate::hosts::{awake::AwakeHosts, counts::HostCounts, tolerance::Tolerance};
 
 impl Objects {
-    /// Returns how many hosts can fail and leave a read quorum. The leader may die with a host, and its
-    /// successor starts empty without one.
-    pub fn quorum_host_losses(&self) -> usize {
-        let nodes = &self.shared.nodes;
-        let voters = nodes.membership().voters();
-        let working = voters
-            .iter()
-            .filter(|it| nodes.availability().responds(it.id) && nodes.membership().is_in_view(it));
-        HostCounts::from_iter(working.map(|it| it.host()))
-            .losses_leaving(read_quorum(voters.len(), self.settings().code.parity()))
-    }
-
     /// Returns the tolerance of host failures, if there are members and all their hosts are known.
     pub fn host_report(&self) -> Option<HostReport> {
         let nodes = &self.shared.nodes;
@@ -35,15 +19,9 @@ impl Objects {
             return None;
         }
         let full = self.settings().code;
-        let code = self
-            .shared
-            .writes
-            .placement
-            .current_code(
-                full,
-                NodeClass::Memory,
-                self.shared.writes.placement.pool_survives(),
-            )
+        let placement = &self.shared.writes.placement;
+        let code = placement
+            .current_code(full, NodeClass::Memory, placement.pool_survives())
             .ok()?;
         let content = match self.shared.holders.tolerance.get() {
             Tolerance::Unknown => return None,
@@ -63,38 +41,9 @@ impl Objects {
         let content = content.saturating_sub(HostCounts::from_iter(failing.map(host)).hosts());
         Some(HostReport {
             count: HostCounts::from_iter(members.iter().filter(works).map(host)).hosts() as u32,
-            losses_survivable: content.min(self.quorum_host_losses()) as u32,
+            losses_survivable: content.min(placement.quorum_host_losses()) as u32,
             code: code.to_string(),
         })
-    }
-
-    /// Returns a lower bound on the number of host failures that all values survive.
-    pub fn host_tolerance(&self) -> Tolerance {
-        self.shared.holders.tolerance.get()
-    }
-
-    /// Raises that bound if it can, by visiting every object. Surveys must not overlap.
-    pub fn survey_hosts(&self) {
-        self.shared.holders.tolerance.survey(|| {
-            let mut weakest = None;
-            self.for_each(|object| {
-                if weakest != Some(0) {
-                    weakest = self.host_losses(&object).into_iter().chain(weakest).min();
-                }
-            });
-            weakest
-        });
-    }
-
-    /// Returns the size of the objects that are never evicted, without the extents that journals list.
-    pub fn kept_size(&self) -> KeptSize {
-        let catalog = &self.shared.metadata.catalog;
-        let usage = catalog.kept();
-        KeptSize {
-            bytes: usage.bytes,
-            chunk_bytes: usage.footprint,
-            largest_chunk_bytes: catalog.largest_kept_chunk(),
-        }
     }
 
     /// Counts values whose loss only their owner or a recovery can notice.
@@ -115,7 +64,7 @@ impl Objects {
     /// Updates the gauges among those metrics.
     pub fn refresh_metrics(&self) {
         let gauges = &self.shared.metrics.gauges;
-        let all = self.tally(&Prefix::default());
+        let all = self.catalog().tally(&Prefix::default());
         gauges.is_leader.set(self.check_open().is_ok().into());
         gauges.objects.set(all.keys_with_hidden() as i64);
         gauges.object_bytes.set(all.bytes);
@@ -133,7 +82,7 @@ impl Objects {
         gauges
             .buffer_capacity
             .set(self.shared.budget.capacity() as i64);
-        let kept = self.kept();
+        let kept = self.shared.room.kept();
         gauges.kept_room.set(kept.room_bytes);
         gauges.kept_reserved.set(kept.reserved_bytes);
         gauges.pinned.set(kept.pinned_bytes);

@@ -93,14 +93,15 @@ impl Objects {
             Some((_, members)) => members.iter().map(|member| member.id).collect(),
             None => writes
                 .placement
-                .place_on_awake(code, self.must_survive(object_key))?,
+                .place_on_awake(code, writes.placement.must_survive(object_key))?,
         };
         if !self.has_room_for_ticket(&members, code, size) {
             return None;
         }
         let unit_min = self.shared.metadata.policies.unit_min().get();
         let data = code.data() as u64;
-        let is_widest = self
+        let is_widest = writes
+            .placement
             .code_for(object_key, NodeClass::Memory, None)
             .is_ok_and(|widest| widest == code);
         let most = if is_widest { u64::MAX } else { data * unit_min };
@@ -149,7 +150,7 @@ impl Objects {
         };
         let object_key = self.classify(&key);
         self.check_writable(&key).map_err(|_| Error::NoWrite)?;
-        self.check_length(size).map_err(|_| Error::NoWrite)?;
+        writes.check_length(size).map_err(|_| Error::NoWrite)?;
         let admitted = writes
             .admit(object_key, NodeClass::Memory, Some(size))
             .await;
@@ -162,7 +163,7 @@ impl Objects {
             NodeClass::Memory,
             &units.members,
             code,
-            self.must_survive(object_key),
+            writes.placement.must_survive(object_key),
         );
         let members = members.ok_or(Error::NoWrite)?;
         let mut write = OpenWrite::new(
@@ -217,6 +218,9 @@ impl Objects {
             return None;
         }
         let code = self
+            .shared
+            .writes
+            .placement
             .code_for(object_key, NodeClass::Memory, Some(size))
             .ok()?;
         (code.parity() == self.shared.settings.code.parity()).then_some(code)

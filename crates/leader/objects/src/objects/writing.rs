@@ -2,20 +2,19 @@
 
 use std::{
     convert::Infallible,
-    sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use bytes::Bytes;
 use infinicache_engine::{CommitOutcome, Error, Source, Upload, WriteOptions};
 use infinicache_host::{boxed, fail_point, stall_point};
-use infinicache_wire::{Attributes, MemberId, WriteId, control::Opened};
+use infinicache_keys::database::Database;
+use infinicache_wire::{MemberId, control::Opened, hidden_database::PINS_KEY};
 
 use super::{Objects, open::Migration};
 use crate::{
-    capacity::open_writes::{OpenWrite, PartWrite, ReserveMode},
-    object::ObjectRef,
-    object::{Content, Object},
+    capacity::open_writes::{PartWrite, ReserveMode},
+    object::{Object, ObjectRef},
 };
 
 impl Objects {
@@ -49,21 +48,6 @@ impl Objects {
         self.shared.metadata.admit_change(key).await
     }
 
-    /// Checks that a value of `size` bytes is allowed.
-    pub fn check_length(&self, size: u64) -> Result<(), Error> {
-        self.shared.writes.check_length(size)
-    }
-
-    /// Like [`Self::check_length`], for a value that is composed of parts.
-    pub fn check_composed_length(&self, size: u64) -> Result<(), Error> {
-        self.shared.writes.check_composed_length(size)
-    }
-
-    /// Returns whether every memory node can take a head without evicting a recently used only copy.
-    pub fn has_room_for_heads(&self) -> bool {
-        self.shared.writes.has_room_for_heads()
-    }
-
     /// Opens a write, on the members in `proposal` if they are suitable. A `blind` write may evict
     /// the previous value of its key if there is no space for both. With `part`, `key` is its extent's.
     #[boxed]
@@ -79,30 +63,6 @@ impl Objects {
         self.shared
             .writes
             .open_on(key, size, blind, room_for, proposal, part)
-            .await
-    }
-
-    /// Returns an open write. Its bytes count toward its quotas for as long as the result exists.
-    pub fn find_write(&self, write: WriteId) -> Option<Arc<OpenWrite>> {
-        self.shared.writes.open().get(write)
-    }
-
-    /// Makes an empty write the head of `content`, and reserves space for its label.
-    #[boxed]
-    pub async fn set_content(&self, id: WriteId, content: Option<Content>) -> Result<(), Error> {
-        self.shared.writes.set_content(id, content).await
-    }
-
-    /// Makes the commit of a write of `size` bytes store `attributes`, and reserves space for them.
-    pub async fn set_attributes(
-        &self,
-        id: WriteId,
-        size: u64,
-        attributes: Option<&Attributes>,
-    ) -> Result<(), Error> {
-        self.shared
-            .writes
-            .set_attributes(id, size, attributes)
             .await
     }
 
@@ -167,6 +127,18 @@ impl Objects {
     /// Returns whether moving `bytes` costs the leader more than handing the transfer to a worker does: above 1 MiB.
     pub fn is_bulk(&self, bytes: u64) -> bool {
         bytes > self.shared.metadata.policies.page_bytes() / 8
+    }
+
+    /// Wakes nodes if none is awake, waits as long as a write would, and returns whether one is awake.
+    #[boxed]
+    pub async fn wake_first_nodes(&self) -> bool {
+        let is_awake = || !self.shared.nodes.members().all().is_empty();
+        if !is_awake() {
+            // This write is never committed.
+            let key = Database::UPLOADS.encode(PINS_KEY.as_bytes());
+            let _ = self.upload_head(&key, None, None).await;
+        }
+        is_awake()
     }
 }
 

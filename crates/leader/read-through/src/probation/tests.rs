@@ -51,7 +51,7 @@ impl Pool {
         };
         self.probation
             .enter(&self.node.cache, &arena, record, index);
-        if self.node.cache.count() as u64 == POOL {
+        if self.node.cache.catalog().count() as u64 == POOL {
             self.node.evict_coldest();
         }
         self.node.insert(fixture::object(key, PAGE, (1, 0), None));

@@ -5,7 +5,8 @@ use std::sync::{
     atomic::{AtomicBool, Ordering::SeqCst},
 };
 
-use infinicache_keys::internal_key::FlushScope;
+use bytes::Bytes;
+use infinicache_keys::internal_key::{FlushScope, InternalKey};
 use infinicache_wire::Version;
 use parking_lot::{RwLock, RwLockReadGuard};
 
@@ -29,6 +30,11 @@ impl Flush {
         // ahead.
         let is_inherited = !self.is_recovered && version.epoch != self.version.epoch;
         (version < self.version || is_inherited) && self.scope.contains(object.key())
+    }
+
+    /// Returns the key of the object that records this flush.
+    pub(crate) fn marker_key(&self) -> Bytes {
+        InternalKey::Flush(self.scope.clone(), self.version).encode()
     }
 }
 

@@ -109,7 +109,7 @@ async fn read_lease_does_not_delay_eviction() {
         .shared
         .metadata
         .read_leases
-        .grant(&ObjectRef(object), clock::now());
+        .grant(&ObjectRef(object));
     let needed = [Share::whole(member.clone(), member.memory.free() + MIB)];
     let other = node.object_of(b"other", 9, 1);
     let mut taking = pin!(
@@ -288,7 +288,7 @@ async fn quota_evicts_only_the_tenants_coldest_values() {
             .into_iter()
             .collect()
     };
-    node.cache.set_tenants(quota(30 * MIB));
+    node.parts.limits.set_tenants(quota(30 * MIB));
     let all = ["other", "acme:1", "acme:2", "acme:3"];
     for (sequence, key) in (1..).zip(all) {
         drop(node.stored(key.as_bytes(), sequence, 10 * MIB).await);
@@ -315,14 +315,14 @@ async fn quota_evicts_only_the_tenants_coldest_values() {
     assert_eq!(present(&node, &all), ["other", "acme:1", "acme:3"]);
     writes.ensure_capacity(new, 10 * MIB).await.unwrap();
     assert_eq!(present(&node, &all), ["other", "acme:1", "acme:3"]);
-    assert_eq!(node.cache.tenants()[0].tally.evicted, 1);
+    assert_eq!(node.parts.limits.tenants()[0].tally.evicted, 1);
 
     let second = node.open_of(b"acme:second", 10 * MIB, true).await;
     writes.ensure_capacity(second, 10 * MIB).await.unwrap();
     assert_eq!(present(&node, &all).len(), 2, "open writes count");
     writes.abort(second);
 
-    node.cache.set_tenants(quota(10 * MIB));
+    node.parts.limits.set_tenants(quota(10 * MIB));
     let others = node.open_of(b"other", 10 * MIB, true).await;
     writes.ensure_capacity(others, 10 * MIB).await.unwrap();
     assert_eq!(
@@ -341,7 +341,7 @@ async fn global_limit_applies_along_with_quotas() {
     let node = OneNode::new().await;
     let (metadata, writes) = (&node.cache.shared.metadata, &node.cache.shared.writes);
     let quota = [(Prefix::new(b"acme:").unwrap(), Some(30 * MIB))];
-    node.cache.set_tenants(quota.into_iter().collect());
+    node.parts.limits.set_tenants(quota.into_iter().collect());
     let all = ["other", "acme:1", "acme:2"];
     for (sequence, key) in (1..).zip(all) {
         drop(node.stored(key.as_bytes(), sequence, 10 * MIB).await);
@@ -369,7 +369,7 @@ async fn write_over_quota_fails_while_all_values_are_read() {
     let node = OneNode::new().await;
     let (metadata, writes) = (&node.cache.shared.metadata, &node.cache.shared.writes);
     let quota = [(Prefix::new(b"acme:").unwrap(), Some(10 * MIB))];
-    node.cache.set_tenants(quota.into_iter().collect());
+    node.parts.limits.set_tenants(quota.into_iter().collect());
     let read = node.stored(b"acme:read", 1, 10 * MIB).await;
     let write = node.open_of(b"acme:new", MIB, true).await;
     time::pause();

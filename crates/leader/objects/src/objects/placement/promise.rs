@@ -5,12 +5,14 @@ use std::sync::Arc;
 use infinicache_erasure::Code;
 use infinicache_host::fail_point;
 use infinicache_keys::role::ObjectKey;
+use infinicache_membership::read_quorum;
 use infinicache_pool::Member;
 use infinicache_wire::NodeClass;
 
 use super::{Placement, Survive};
 use crate::{
     hosts::{
+        counts::HostCounts,
         expected::may_survive,
         protection::{Protection, working_holders},
     },
@@ -28,7 +30,7 @@ impl Placement {
     }
 
     /// Returns what the value of a stored key must survive.
-    pub(crate) fn must_survive(&self, key: ObjectKey<'_>) -> Survive {
+    pub fn must_survive(&self, key: ObjectKey<'_>) -> Survive {
         match self.metadata.owners.promise(key) {
             Some(promise)
                 if promise.survives_host && !fail_point("promised_code_survives_host") =>
@@ -40,19 +42,19 @@ impl Placement {
     }
 
     /// Returns the protection that `object` must keep because a journal lists it, if any.
-    pub(crate) fn promise(&self, object: &Object) -> Option<Protection> {
+    pub fn promise(&self, object: &Object) -> Option<Protection> {
         let promise = self.metadata.owners.promise(object.object_key())?;
         object.is_journaled().then_some(promise)
     }
 
     /// Returns the number of nodes of `class` that work, or are expected to wake.
-    pub(crate) fn healthy_nodes(&self, class: NodeClass) -> usize {
+    pub fn healthy_nodes(&self, class: NodeClass) -> usize {
         let usable = self.nodes.availability().usable_in(class);
         usable.iter().filter(|node| !node.doubtful).count()
     }
 
     /// Returns the best protection that a rewrite in `class` may give.
-    pub(crate) fn attainable(&self, class: NodeClass) -> Protection {
+    pub fn attainable(&self, class: NodeClass) -> Protection {
         let others = self.healthy_nodes(class).saturating_sub(1);
         Protection {
             nodes: others.min(self.policy.code.parity()),
@@ -77,5 +79,17 @@ impl Placement {
         let required = Protection::on(&staying, object.code()).min(promise);
         Protection::on(members, code).shortfall(required).is_some()
             && !fail_point("rewrite_keeps_protection")
+    }
+
+    /// Returns how many hosts can fail and leave a read quorum. The leader may die with a host, and its
+    /// successor starts empty without one.
+    pub fn quorum_host_losses(&self) -> usize {
+        let nodes = &self.nodes;
+        let voters = nodes.membership().voters();
+        let working = voters
+            .iter()
+            .filter(|it| nodes.availability().responds(it.id) && nodes.membership().is_in_view(it));
+        HostCounts::from_iter(working.map(|it| it.host()))
+            .losses_leaving(read_quorum(voters.len(), self.policy.code.parity()))
     }
 }

@@ -1,31 +1,43 @@
-//! Objects whose bytes are outside the pool: in the backing store, or at an origin.
+//! [`Tiering`], through which parking records backups and finds the values to demote.
 
 use std::{sync::Arc, time::Duration};
 
 use infinicache_engine::Error;
 use infinicache_host::boxed;
+use infinicache_pool::{Member, PoolClock};
 use infinicache_tiers::{Backup, Index, batch::IndexEntry};
 
-use super::Objects;
+use super::{delete::Deletes, reservation::Reservations};
 use crate::{
-    capacity::backup_requests::awaits_backup,
-    object::{Content, Object, OriginRecord, expiration::Expiration},
+    capacity::{backup_requests::awaits_backup, open_writes::OpenWrites},
+    metadata::Metadata,
+    object::Object,
 };
 
-impl Objects {
+/// The backups of objects in the backing store, and the candidates for a slower class. Clones share the same state.
+#[derive(Clone)]
+pub struct Tiering {
+    pub(super) metadata: Arc<Metadata>,
+    pub(super) clock: PoolClock,
+    pub(super) deletes: Deletes,
+    pub(super) open: Arc<OpenWrites>,
+    pub(super) reservations: Arc<Reservations>,
+}
+
+impl Tiering {
     /// Returns whether `object` has bytes that the backing store can keep: it is a value or a page.
     pub fn may_back_up(&self, object: &Object) -> bool {
-        self.shared.metadata.catalog.may_back_up(object)
+        self.metadata.catalog.may_back_up(object)
     }
 
     /// Returns how long an object's backup is overdue, or `None` if no backup is due.
     pub fn backup_lag(&self, object: &Object) -> Option<Duration> {
-        self.shared.metadata.backup_lag(object)
+        self.metadata.backup_lag(object)
     }
 
     /// Returns whether `object` is only on nodes, although its policy backs it up sooner or later.
     pub fn awaits_backup(&self, object: &Object) -> bool {
-        awaits_backup(&self.shared.metadata, object)
+        awaits_backup(&self.metadata, object)
     }
 
     /// Logs `backup` as that of `object`, if that is still current.
@@ -36,12 +48,12 @@ impl Objects {
     #[boxed]
     pub async fn record_backup(&self, object: &Arc<Object>, backup: Backup) -> Result<(), Error> {
         let key = object.key();
-        let _lock = self.shared.metadata.key_locks.lock(key).await;
+        let _lock = self.metadata.key_locks.lock(key).await;
         // Older versions must be deleted first: once this one is parked, nothing on the nodes would hide them from
         // recovery.
-        self.until_cleared(key).await?;
+        self.deletes.until_cleared(key).await?;
         let backup = backup.with_attributes(object.stored_attributes().cloned());
-        self.shared.metadata.catalog.while_current(object, || {
+        self.metadata.catalog.while_current(object, || {
             backup.record(key, object.version(), object.expiration().entry());
             object.residence.set_backup(Arc::new(backup));
         });
@@ -54,7 +66,7 @@ impl Objects {
     /// Does not take the key's lock, because a command that is waiting for the log may hold it.
     pub fn withdraw_backup(&self, object: &Arc<Object>) -> bool {
         if !object.residence.is_parked() {
-            return self.shared.metadata.catalog.while_current(object, || {
+            return self.metadata.catalog.while_current(object, || {
                 if let Some(backup) = object.residence.backup() {
                     backup.withdraw(object.key(), object.version());
                     object.residence.clear_backup();
@@ -62,27 +74,26 @@ impl Objects {
             });
         }
         // Older versions of the key were deleted before this backup was recorded, so none can reappear.
-        let is_evicted = self.shared.metadata.catalog.evict_one(object);
+        let is_evicted = self.metadata.catalog.evict_one(object);
         if is_evicted {
-            self.shared.deletes.delete_in_background(object, "evicted");
+            self.deletes.delete_in_background(object, "evicted");
         }
         is_evicted
     }
 
     /// Prepares to adopt the entries of the backing store's log.
     pub fn begin_adopting_log(&self, index: &Index) {
-        let catalog = &self.shared.metadata.catalog;
-        self.shared.nodes.clock().not_before(index.time_ms);
+        let catalog = &self.metadata.catalog;
+        self.clock.not_before(index.time_ms);
         // Members do not see removals of parked values, so take those from the log.
         catalog.removals().remove(index.withdrawn);
-        catalog.reserve(index.entries.len().saturating_sub(catalog.len()));
+        catalog.reserve(index.entries.len().saturating_sub(catalog.count()));
     }
 
     /// Merges one log entry into the catalog. The newer version wins: if the nodes and the log differ,
     /// a change was in progress that no client has seen acknowledged.
     pub fn adopt_logged(&self, key: &[u8], entry: IndexEntry, backup: Backup) {
         let on_nodes = self
-            .shared
             .metadata
             .catalog
             .peek(key)
@@ -108,19 +119,15 @@ impl Objects {
             .as_ref()
             .map_or(entry.expiry, |it| it.expiration().entry());
         if on_nodes.is_some_and(|it| {
-            self.shared
-                .metadata
+            self.metadata
                 .catalog
                 .while_current(&it, || it.residence.set_backup(backup.clone()))
         }) {
             return;
         }
-        let (write, reclaimer) = (
-            self.shared.writes.open().next_id(),
-            self.shared.reclaimer.clone(),
-        );
+        let (write, reclaimer) = (self.open.next_id(), self.deletes.reclaimer.clone());
         let parked = Object::parked(
-            self.classify(key),
+            self.metadata.classify(key),
             write,
             entry.version,
             Some(backup),
@@ -129,41 +136,13 @@ impl Objects {
         )
         .with_attributes(attributes);
         parked.reference_bit().rank_by_write(entry.version);
-        if let Some(earlier) = self.shared.metadata.catalog.insert(parked) {
-            self.shared
-                .deletes
-                .delete_in_background(&earlier, "replaced");
+        if let Some(earlier) = self.metadata.catalog.insert(parked) {
+            self.deletes.delete_in_background(&earlier, "replaced");
         }
     }
 
-    /// Returns a head for `record` that has no chunks, and is not in the catalog.
-    pub fn new_head(&self, record: &Arc<OriginRecord>, expires_at: Option<u64>) -> Arc<Object> {
-        let head = Object::parked(
-            self.classify(&record.key),
-            self.shared.writes.open().next_id(),
-            self.next_version(),
-            None,
-            Expiration::new(expires_at, 0),
-            self.shared.reclaimer.clone(),
-        );
-        head.with_attributes(record.attributes())
-            .with_content(Some(Content::Paged(record.clone())))
-    }
-
-    /// Makes the result of [`Self::new_head`] the value of its key, whose lock the caller must hold.
-    pub fn insert_head(&self, head: Arc<Object>) {
-        if let Some(previous) = self.shared.metadata.catalog.insert(head) {
-            self.shared
-                .deletes
-                .delete_in_background(&previous, "expired");
-        }
-    }
-
-    /// Returns the expiry time that the policy gives an origin's object from now on.
-    pub fn default_expiry(&self, key: &[u8]) -> Option<u64> {
-        self.shared
-            .metadata
-            .policies
-            .default_expiry(key, || self.now_ms())
+    /// Returns the coldest values that would free `bytes` on `member` and can be demoted.
+    pub fn coldest(&self, member: &Member, bytes: u64) -> Option<Vec<Arc<Object>>> {
+        self.reservations.coldest(member, bytes)
     }
 }
