@@ -82,51 +82,56 @@ impl Borrow<[u8]> for Prefix {
 
 /// A map from prefixes to values.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PerTenant<T>(BTreeMap<Prefix, T>);
+pub struct PerTenant<T> {
+    by_prefix: BTreeMap<Prefix, T>,
+}
 
 impl<T> Default for PerTenant<T> {
     fn default() -> Self {
-        Self(BTreeMap::new())
+        Self {
+            by_prefix: BTreeMap::new(),
+        }
     }
 }
 
 impl<T> FromIterator<(Prefix, T)> for PerTenant<T> {
     fn from_iter<I: IntoIterator<Item = (Prefix, T)>>(all: I) -> Self {
-        Self(all.into_iter().collect())
+        let by_prefix = all.into_iter().collect();
+        Self { by_prefix }
     }
 }
 
 impl<T> PerTenant<T> {
     /// Returns whether no prefix has a value.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.by_prefix.is_empty()
     }
 
     /// Returns the entries in prefix order.
     pub fn iter(&self) -> impl Iterator<Item = (&Prefix, &T)> {
-        self.0.iter()
+        self.by_prefix.iter()
     }
 
     /// Returns each tenant's prefix and value.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = (&Prefix, &mut T)> {
-        self.0.iter_mut()
+        self.by_prefix.iter_mut()
     }
 
     /// Returns the value of exactly `prefix`.
     pub fn get(&self, prefix: &Prefix) -> Option<&T> {
-        self.0.get(prefix)
+        self.by_prefix.get(prefix)
     }
 
     /// Removes and returns the value of exactly `prefix`.
     pub fn remove(&mut self, prefix: &Prefix) -> Option<T> {
-        self.0.remove(prefix)
+        self.by_prefix.remove(prefix)
     }
 
     /// Returns the entry of the tenant that owns a prefixed name.
     pub fn owner_of(&self, full: &[u8]) -> Option<(&Prefix, &T)> {
         // Tenant prefixes do not overlap, so no other prefix sorts between a name and its own.
         let last = self
-            .0
+            .by_prefix
             .range::<[u8], _>((Unbounded, Included(full)))
             .next_back();
         last.filter(|(prefix, _)| prefix.strip(full).is_some())
@@ -138,7 +143,7 @@ impl<T> PerTenant<T> {
         std::iter::from_fn(move || {
             while !full.is_empty() {
                 let last = self
-                    .0
+                    .by_prefix
                     .range::<[u8], _>((Unbounded, Included(full)))
                     .next_back()?;
                 let common = full
@@ -162,7 +167,7 @@ impl<T> PerTenant<T> {
             let Some(length) = self.matching(full).next().map(|it| it.0.len()) else {
                 return;
             };
-            self.0
+            self.by_prefix
                 .get_mut(&full[..length])
                 .into_iter()
                 .for_each(&mut change);

@@ -64,15 +64,18 @@ struct QueueState {
 }
 
 /// A guard that keeps workers from processing an object.
-pub(crate) struct Claim<'a>(&'a RepairQueue, &'a Arc<Object>);
+pub(crate) struct Claim<'a> {
+    queue: &'a RepairQueue,
+    object: &'a Arc<Object>,
+}
 
 impl Drop for Claim<'_> {
     fn drop(&mut self) {
-        let mut state = self.0.state();
+        let mut state = self.queue.state();
         state.claims -= 1;
-        let queued = state.done(self.1, Damage::Draining);
+        let queued = state.done(self.object, Damage::Draining);
         drop(state);
-        self.0.wake_worker(queued);
+        self.queue.wake_worker(queued);
     }
 }
 
@@ -237,7 +240,10 @@ impl RepairQueue {
         };
         state.entries.insert(address(object), entry);
         state.claims += 1;
-        Some(Claim(self, object))
+        Some(Claim {
+            queue: self,
+            object,
+        })
     }
 
     /// Returns the number of queued objects that have all their chunks and at least `parity` parity

@@ -134,7 +134,10 @@ pub(crate) struct Pass {
 }
 
 /// A page that a pass is about to receive.
-struct Incoming(Filling, Option<Box<dyn Lease>>);
+struct Incoming {
+    filling: Filling,
+    lease: Option<Box<dyn Lease>>,
+}
 
 impl Pass {
     pub(crate) fn new(cache: &ReadThrough, record: &Arc<OriginRecord>) -> Self {
@@ -164,10 +167,8 @@ impl Pass {
             Claim::Uncached => None,
             Claim::Busy => return None,
         };
-        Some(Incoming(
-            self.cache.shared.pages.begin(&self.record.record, index),
-            lease,
-        ))
+        let filling = self.cache.shared.pages.begin(&self.record.record, index);
+        Some(Incoming { filling, lease })
     }
 
     async fn run(
@@ -185,7 +186,7 @@ impl Pass {
             };
             let next = Some(index + 1).filter(|next| *next < count);
             self.record.fetches().advance_pass(next);
-            let Some(Incoming(mut filling, lease)) = incoming else {
+            let Some(Incoming { mut filling, lease }) = incoming else {
                 skip(blocks, record.page(index), record.block_bytes()).await?;
                 continue;
             };

@@ -80,7 +80,9 @@ pub(crate) struct Found {
 
 /// The origin of one policy. Clones share their state.
 #[derive(Clone, Debug)]
-pub struct OriginSource(Arc<SourceState>);
+pub struct OriginSource {
+    state: Arc<SourceState>,
+}
 
 /// The settings and the state of an [`OriginSource`].
 #[derive(Debug)]
@@ -134,7 +136,7 @@ impl OriginSource {
         let config = origin.config();
         let url = infinicache_origin::redact_url(&config.template);
         let endpoint = config.settings.endpoint.as_deref().unwrap_or_default();
-        Self(Arc::new(SourceState {
+        let state = SourceState {
             id: XxHash3_64::oneshot(format!("{url} {endpoint}").as_bytes()),
             origin,
             revalidate_after,
@@ -147,7 +149,10 @@ impl OriginSource {
             spans: Mutex::new(Spans::new(revalidate_after)),
             busy_keys: Mutex::default(),
             fetch_order: FetchOrder::default(),
-        }))
+        };
+        Self {
+            state: Arc::new(state),
+        }
     }
 
     #[cfg(test)]
@@ -165,20 +170,20 @@ impl OriginSource {
 
     /// Returns the origin's client.
     pub fn origin(&self) -> &Arc<Origin> {
-        &self.0.origin
+        &self.state.origin
     }
 
     /// Returns a number that is the same in all processes that have the same origin.
     pub fn id(&self) -> u64 {
-        self.0.id
+        self.state.id
     }
 
     pub(crate) fn spans(&self) -> MutexGuard<'_, Spans> {
-        self.0.spans.lock()
+        self.state.spans.lock()
     }
 
     pub(crate) fn fetch_order(&self) -> &FetchOrder {
-        &self.0.fetch_order
+        &self.state.fetch_order
     }
 
     /// Names the object with a stored `key` for a worker.
@@ -192,22 +197,25 @@ impl OriginSource {
 
     /// Returns how long an expired object may be served while the origin is unavailable.
     pub(crate) fn stale_if_error(&self) -> Duration {
-        self.0.stale_if_error
+        self.state.stale_if_error
     }
 
     /// Returns the age at which a read checks an object again. [`Duration::MAX`] means never.
     pub(crate) fn revalidate_after(&self) -> Duration {
-        self.0.revalidate_after
+        self.state.revalidate_after
     }
 
     /// Records that the object `name` has changed, or may have.
     pub(crate) fn record_change(&self, name: &[u8], change: Change) {
-        self.0.busy_keys.lock().record(name, change, clock::now());
+        self.state
+            .busy_keys
+            .lock()
+            .record(name, change, clock::now());
     }
 
     /// See [`BusyKeys::is_busy`].
     pub(crate) fn is_busy(&self, name: &[u8], wants_all: bool) -> bool {
-        self.0
+        self.state
             .busy_keys
             .lock()
             .is_busy(name, wants_all, clock::now())
@@ -215,7 +223,7 @@ impl OriginSource {
 
     /// Returns `None` if too many lookups are pending.
     pub(crate) fn begin_lookup(&self) -> Option<PendingLookup> {
-        self.0.pending.clone().try_acquire_owned().ok()
+        self.state.pending.clone().try_acquire_owned().ok()
     }
 
     /// Checks whether `known` is still the current version of the object `name`, or describes that
@@ -239,7 +247,12 @@ impl OriginSource {
     /// Returns whether the origin shows no change of `record`, which has no validator. A web server's
     /// file gets one once its time is long enough ago to be trusted.
     async fn seems_unchanged(&self, name: &[u8], record: &Record) -> Result<bool, PageError> {
-        match self.0.origin.revalidate(name, &ObjectInfo::default()).await {
+        match self
+            .state
+            .origin
+            .revalidate(name, &ObjectInfo::default())
+            .await
+        {
             Ok(Revalidation::Changed(info)) => {
                 Ok(validator::encode(&info).is_none()
                     && info.size.is_none_or(|it| it == record.size))
@@ -276,9 +289,9 @@ impl OriginSource {
         has_metadata: bool,
     ) -> Result<(bool, Option<ObjectInfo>), OriginError> {
         // A revalidation returns no metadata, and a store's object can get other metadata under the same ETag.
-        let (is_store, mut described) = (self.0.origin.is_store(), None);
+        let (is_store, mut described) = (self.state.origin.is_store(), None);
         if is_store || !has_metadata {
-            let info = self.0.origin.stat(name).await?;
+            let info = self.state.origin.stat(name).await?;
             let is_current = info.is_version(&known);
             if is_current || is_store {
                 return Ok((is_current, Some(info)));
@@ -286,7 +299,7 @@ impl OriginSource {
             // A web server may answer `HEAD` with other validators than `GET`.
             described = Some(info);
         }
-        Ok(match self.0.origin.revalidate(name, &known).await? {
+        Ok(match self.state.origin.revalidate(name, &known).await? {
             Revalidation::Unchanged => {
                 let content_type = |it: ObjectInfo| ObjectInfo {
                     content_type: it.content_type,
@@ -311,7 +324,7 @@ impl OriginSource {
                     (false, info) => info,
                 }
             }
-            (None, None) => Some(self.0.origin.stat(name).await?),
+            (None, None) => Some(self.state.origin.stat(name).await?),
             (None, Some(_)) => None,
         };
         let (info, body) = match described {
@@ -321,7 +334,7 @@ impl OriginSource {
                     range: 0..first_bytes.unwrap_or(u64::MAX),
                     ..ReadRequest::default()
                 };
-                match self.0.origin.read(name, request).await? {
+                match self.state.origin.read(name, request).await? {
                     Download::Range(info, _) if first_bytes.is_none() => (info, None),
                     Download::Range(info, body) | Download::Whole(info, body) => (info, Some(body)),
                 }
@@ -360,7 +373,7 @@ impl OriginSource {
         };
         let (source, name, size) = (self.clone(), name.to_vec(), record.size);
         let opening = async move {
-            let download = source.0.origin.read(&name, request).await;
+            let download = source.state.origin.read(&name, request).await;
             let failed = move |error| FetchError::Page(source.failed(error));
             match download.map_err(&failed)? {
                 Download::Whole(..) if needs_range => Err(FetchError::NoRanges),
@@ -381,8 +394,8 @@ impl OriginSource {
             return PageError::Changed;
         }
         let second = clock::unix_seconds();
-        if self.0.warned.swap(second, Relaxed) != second {
-            warn!(event = "origin_failed", origin = %self.0.origin.config(), %error, "a request to an origin failed");
+        if self.state.warned.swap(second, Relaxed) != second {
+            warn!(event = "origin_failed", origin = %self.state.origin.config(), %error, "a request to an origin failed");
         }
         if error.is_transient() {
             PageError::Unavailable(error.to_string())

@@ -99,12 +99,15 @@ pub struct Blocked {
 
 /// Counts a value as in flight until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Admission(Arc<Incoming>, u64);
+pub(crate) struct Admission {
+    incoming: Arc<Incoming>,
+    bytes: u64,
+}
 
 impl Drop for Admission {
     fn drop(&mut self) {
-        self.0.bytes.fetch_sub(self.1, Relaxed);
-        self.0.writes.fetch_sub(1, Relaxed);
+        self.incoming.bytes.fetch_sub(self.bytes, Relaxed);
+        self.incoming.writes.fetch_sub(1, Relaxed);
     }
 }
 
@@ -223,7 +226,10 @@ impl Growth {
             .bytes
             .fetch_add(bytes, Relaxed)
             .saturating_add(bytes);
-        let admission = Admission(self.incoming.clone(), bytes);
+        let admission = Admission {
+            incoming: self.incoming.clone(),
+            bytes,
+        };
         let is_narrow = self.width() < code.width().min(self.policy.widths.full);
         let width = match size {
             _ if !is_narrow => 0,

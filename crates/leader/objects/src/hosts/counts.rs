@@ -7,7 +7,9 @@ use infinicache_pool::HostId;
 
 /// The number of nodes or chunks on each host, largest first. Those on unknown hosts do not count.
 #[derive(Debug)]
-pub struct HostCounts(Vec<(HostId, usize)>);
+pub struct HostCounts {
+    by_host: Vec<(HostId, usize)>,
+}
 
 impl FromIterator<Option<HostId>> for HostCounts {
     fn from_iter<I: IntoIterator<Item = Option<HostId>>>(hosts: I) -> Self {
@@ -18,26 +20,29 @@ impl FromIterator<Option<HostId>> for HostCounts {
                 None => counts.push((host, 1)),
             }
         }
-        counts.sort_by_key(|it| Reverse(it.1));
-        Self(counts)
+        counts.sort_by_key(|(_, count)| Reverse(*count));
+        Self { by_host: counts }
     }
 }
 
 impl HostCounts {
     /// Returns the number of hosts.
     pub(crate) fn hosts(&self) -> usize {
-        self.0.len()
+        self.by_host.len()
     }
 
     /// Returns the count of `host`, or 0 for an unknown one.
     pub fn on(&self, host: Option<HostId>) -> usize {
-        let found = self.0.iter().find(|it| Some(it.0) == host);
-        found.map_or(0, |it| it.1)
+        let found = self.by_host.iter().find(|it| Some(it.0) == host);
+        found.map_or(0, |&(_, count)| count)
     }
 
     /// Returns how many chunks of a value these nodes can take, with at most `parity` on each host.
     pub fn width(&self, parity: usize) -> usize {
-        self.0.iter().map(|it| it.1.min(parity)).sum()
+        self.by_host
+            .iter()
+            .map(|&(_, count)| count.min(parity))
+            .sum()
     }
 
     /// Returns `widest` with as many data chunks as survive a host on these nodes, if any do.
@@ -48,8 +53,11 @@ impl HostCounts {
 
     /// Returns how many hosts can fail, whichever they are, and leave a count of at least `needed`.
     pub(crate) fn losses_leaving(&self, needed: usize) -> usize {
-        let total: usize = self.0.iter().map(|it| it.1).sum();
-        losses(self.0.iter().map(|it| it.1), total.saturating_sub(needed))
+        let total: usize = self.by_host.iter().map(|&(_, count)| count).sum();
+        losses(
+            self.by_host.iter().map(|&(_, count)| count),
+            total.saturating_sub(needed),
+        )
     }
 
     /// Returns how many host failures a value with `code` is certain to survive on these nodes.
@@ -58,7 +66,10 @@ impl HostCounts {
         if self.width(parity) < code.width() {
             return 0;
         }
-        losses(self.0.iter().map(|it| it.1.min(parity)), parity)
+        losses(
+            self.by_host.iter().map(|&(_, count)| count.min(parity)),
+            parity,
+        )
     }
 }
 

@@ -68,7 +68,9 @@ pub trait KeyListener: Send + Sync {
 
 /// The registry of key watchers and listeners. Clones share the same state.
 #[derive(Clone, Default)]
-pub struct KeyChanges(Arc<Watchers>);
+pub struct KeyChanges {
+    watchers: Arc<Watchers>,
+}
 
 #[derive(Default)]
 struct Watchers {
@@ -86,7 +88,9 @@ struct KeyWatchers {
 }
 
 /// A guard that keeps change notifications enabled.
-pub struct Interest(KeyChanges);
+pub struct Interest {
+    changes: KeyChanges,
+}
 
 /// A watch on a key, which ends when dropped.
 pub struct WatchedKey {
@@ -100,7 +104,10 @@ pub struct WatchedKey {
 }
 
 /// A guard for a flush in progress. Dropping it notifies the listeners.
-pub struct Flushing(KeyChanges, Prefix);
+pub struct Flushing {
+    changes: KeyChanges,
+    prefix: Prefix,
+}
 
 /// Runs a command so that listeners learn the author of its changes.
 pub async fn on_behalf_of<F: Future>(author: Author, work: F) -> F::Output {
@@ -110,23 +117,25 @@ pub async fn on_behalf_of<F: Future>(author: Author, work: F) -> F::Output {
 impl KeyChanges {
     /// Registers `listener`. It is notified of all changes while any [`Interest`] exists.
     pub fn add_listener(&self, listener: Weak<dyn KeyListener>) {
-        let mut listeners = self.0.listeners.write();
+        let mut listeners = self.watchers.listeners.write();
         listeners.push(listener);
     }
 
     /// Enables notifications until the returned guard is dropped.
     pub fn interest(&self) -> Interest {
-        self.0.interested.fetch_add(1, Relaxed);
+        self.watchers.interested.fetch_add(1, Relaxed);
         // Pairs with the fence in `changed`: a read after this point either sees a concurrent
         // change, or is followed by a notification of it.
         fence(SeqCst);
-        Interest(self.clone())
+        Interest {
+            changes: self.clone(),
+        }
     }
 
     /// Starts watching a key. `expires_at` returns the expiry time of its current value, if any.
     pub(super) fn watch(&self, key: &[u8], expires_at: impl FnOnce() -> Option<u64>) -> WatchedKey {
         let changes = {
-            let mut watchers = self.0.keys.entry(key.into()).or_default();
+            let mut watchers = self.watchers.keys.entry(key.into()).or_default();
             watchers.count += 1;
             watchers.changes.clone()
         };
@@ -145,14 +154,14 @@ impl KeyChanges {
     /// Changes in hidden databases are not reported.
     pub fn changed(&self, key: &[u8], change: Change) {
         fence(SeqCst);
-        if self.0.interested.load(Relaxed) > 0 && !Database::of(key).is_hidden() {
+        if self.watchers.interested.load(Relaxed) > 0 && !Database::of(key).is_hidden() {
             self.announce(key, change);
         }
     }
 
     fn announce(&self, key: &[u8], change: Change) {
         if change != Change::Expired
-            && let Some(watchers) = self.0.keys.get(key)
+            && let Some(watchers) = self.watchers.keys.get(key)
         {
             watchers.changes.fetch_add(1, SeqCst);
         }
@@ -168,7 +177,7 @@ impl KeyChanges {
 
     /// Marks the watched keys for which `is_changed` returns `true` as changed.
     pub(super) fn change_watched(&self, is_changed: impl Fn(&[u8]) -> bool) {
-        for watched in self.0.keys.iter().filter(|it| is_changed(it.key())) {
+        for watched in self.watchers.keys.iter().filter(|it| is_changed(it.key())) {
             watched.changes.fetch_add(1, SeqCst);
         }
     }
@@ -176,11 +185,14 @@ impl KeyChanges {
     /// Starts a flush of all keys with `prefix`. Listeners are notified when the guard is dropped,
     /// even if the flush fails or is canceled.
     pub fn flushing(&self, prefix: Prefix) -> Flushing {
-        Flushing(self.clone(), prefix)
+        Flushing {
+            changes: self.clone(),
+            prefix,
+        }
     }
 
     fn listeners(&self) -> Vec<Arc<dyn KeyListener>> {
-        let listeners = self.0.listeners.read();
+        let listeners = self.watchers.listeners.read();
         listeners.iter().filter_map(Weak::upgrade).collect()
     }
 }
@@ -196,7 +208,7 @@ impl WatchedKey {
 
 impl Drop for WatchedKey {
     fn drop(&mut self) {
-        let KeyChanges(watchers) = &self.interest.0;
+        let watchers = &self.interest.changes.watchers;
         watchers.keys.remove_if_mut(&self.key, |_, watchers| {
             watchers.count -= 1;
             watchers.count == 0
@@ -206,21 +218,24 @@ impl Drop for WatchedKey {
 
 impl Drop for Interest {
     fn drop(&mut self) {
-        self.0.0.interested.fetch_sub(1, Relaxed);
+        self.changes.watchers.interested.fetch_sub(1, Relaxed);
     }
 }
 
 impl Drop for Flushing {
     fn drop(&mut self) {
-        if self.0.0.interested.load(Relaxed) > 0 {
-            self.0.listeners().iter().for_each(|it| it.flushed(&self.1));
+        if self.changes.watchers.interested.load(Relaxed) > 0 {
+            self.changes
+                .listeners()
+                .iter()
+                .for_each(|it| it.flushed(&self.prefix));
         }
     }
 }
 
 impl std::fmt::Debug for KeyChanges {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let interested = self.0.interested.load(Relaxed);
+        let interested = self.watchers.interested.load(Relaxed);
         write!(f, "KeyChanges({interested} interested)")
     }
 }
@@ -267,8 +282,8 @@ mod tests {
         key_changes.changed(b"a", Change::Evicted);
         assert!(second.is_changed(0));
         drop(second);
-        assert!(key_changes.0.keys.is_empty());
-        assert_eq!(key_changes.0.interested.load(Relaxed), 0);
+        assert!(key_changes.watchers.keys.is_empty());
+        assert_eq!(key_changes.watchers.interested.load(Relaxed), 0);
     }
 
     #[test]

@@ -38,7 +38,9 @@ const MAX_BYTES: usize = 32 << 20;
 
 /// The key leases of one leader term. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub struct KeyLeases(Arc<Shared>);
+pub struct KeyLeases {
+    shared: Arc<Shared>,
+}
 
 #[derive(Debug, Default)]
 struct Shared {
@@ -70,14 +72,16 @@ pub struct LeaseRequest {
 }
 
 /// A guard that keeps leases from being granted.
-pub(crate) struct Suspension<'a>(&'a KeyLeases);
+pub(crate) struct Suspension<'a> {
+    leases: &'a KeyLeases,
+}
 
 impl KeyLeases {
     /// Returns a request of `holder`, which checks the permissions of its clients itself.
     pub fn request(&self, holder: u64) -> LeaseRequest {
         LeaseRequest {
             holder,
-            generation: self.0.generation.load(SeqCst),
+            generation: self.shared.generation.load(SeqCst),
             scope: None,
         }
     }
@@ -86,16 +90,16 @@ impl KeyLeases {
     /// before the client's permissions are checked.
     pub fn request_for(&self, holder: u64, identity: impl Hash) -> LeaseRequest {
         let request = self.request(holder);
-        let scope = Some(self.0.hasher.hash_one((request.generation, identity)));
+        let scope = Some(self.shared.hasher.hash_one((request.generation, identity)));
         LeaseRequest { scope, ..request }
     }
 
     /// Records a lease on a stored key. The caller must check afterwards that the key is neither
     /// locked nor changed, and otherwise drop the grant.
     pub fn grant(&self, request: LeaseRequest, key: &[u8]) -> Option<Grant> {
-        let id = self.0.hasher.hash_one(key);
-        let mut state = self.0.state.lock();
-        if state.suspensions > 0 || request.generation != self.0.generation.load(SeqCst) {
+        let id = self.shared.hasher.hash_one(key);
+        let mut state = self.shared.state.lock();
+        if state.suspensions > 0 || request.generation != self.shared.generation.load(SeqCst) {
             return None;
         }
         let share = MAX_BYTES.checked_div(state.sessions.len())?;
@@ -112,7 +116,7 @@ impl KeyLeases {
 
     /// Returns the stored key that `holder` has had a lease on under `id`.
     pub fn key(&self, holder: u64, id: u64) -> Option<Bytes> {
-        self.0.state.lock().sessions.get(&holder)?.key(id)
+        self.shared.state.lock().sessions.get(&holder)?.key(id)
     }
 
     /// Answers a renewal, once there is a revocation or the interval has passed. A new session gets
@@ -128,17 +132,17 @@ impl KeyLeases {
         let arrived = clock::now();
         if let Some(has_news) = self.acknowledge(renewal) {
             // A request that is held back would delay the handover.
-            if self.0.has_ended.load(SeqCst) {
+            if self.shared.has_ended.load(SeqCst) {
                 return None;
             }
             let _ = time::timeout(RENEWAL_INTERVAL, has_news.notified()).await;
         }
-        let sessions = &mut self.0.state.lock().sessions;
+        let sessions = &mut self.shared.state.lock().sessions;
         let has_room = sessions.len() < MAX_SESSIONS || sessions.contains_key(&renewal.holder);
         if renewal.is_last || !has_room {
             return None;
         }
-        self.0.has_sessions.store(true, SeqCst);
+        self.shared.has_sessions.store(true, SeqCst);
         let now = clock::now();
         let session = sessions.entry(renewal.holder);
         let session = session.or_insert_with(|| Session::new(new_id(), now));
@@ -147,10 +151,10 @@ impl KeyLeases {
 
     /// Applies a renewal's acknowledgement. Returns a signal if its reply should be held back.
     fn acknowledge(&self, renewal: &Renewal) -> Option<Arc<Notify>> {
-        let sessions = &mut self.0.state.lock().sessions;
+        let sessions = &mut self.shared.state.lock().sessions;
         let session = sessions.get_mut(&renewal.holder);
         let session = session.filter(|it| Some(it.id) == renewal.session)?;
-        self.0.acknowledged.notify_waiters();
+        self.shared.acknowledged.notify_waiters();
         if renewal.is_last {
             sessions.remove(&renewal.holder);
             return None;
@@ -160,12 +164,12 @@ impl KeyLeases {
 
     /// Starts to revoke the leases on a stored key. Returns whether a holder may still use one.
     pub(crate) fn begin_revoke(&self, key: &[u8]) -> bool {
-        if !self.0.has_sessions.load(SeqCst) {
+        if !self.shared.has_sessions.load(SeqCst) {
             return false;
         }
-        let revoked = Revoked::Key(self.0.hasher.hash_one(key));
+        let revoked = Revoked::Key(self.shared.hasher.hash_one(key));
         let mut is_pending = false;
-        for session in self.0.state.lock().sessions.values_mut() {
+        for session in self.shared.state.lock().sessions.values_mut() {
             session.revoke(revoked);
             is_pending |= session.pending(revoked).is_some();
         }
@@ -175,15 +179,15 @@ impl KeyLeases {
     /// Waits until no holder uses a lease on a stored key. The caller must hold the key's lock.
     pub async fn revoke(&self, key: &[u8]) {
         if self.begin_revoke(key) && !fail_point("changes_wait_for_key_leases") {
-            let id = self.0.hasher.hash_one(key);
+            let id = self.shared.hasher.hash_one(key);
             Box::pin(self.until_acknowledged(Revoked::Key(id))).await;
         }
     }
 
     /// Starts to revoke all leases, including those that reads in progress would get.
     pub fn begin_revoke_all(&self) {
-        let mut state = self.0.state.lock();
-        self.0.generation.fetch_add(1, SeqCst);
+        let mut state = self.shared.state.lock();
+        self.shared.generation.fetch_add(1, SeqCst);
         for session in state.sessions.values_mut() {
             session.revoke(Revoked::All);
         }
@@ -196,8 +200,8 @@ impl KeyLeases {
 
     /// Revokes all leases, and grants none until the result is dropped.
     pub(crate) async fn suspend(&self) -> Suspension<'_> {
-        self.0.state.lock().suspensions += 1;
-        let suspension = Suspension(self);
+        self.shared.state.lock().suspensions += 1;
+        let suspension = Suspension { leases: self };
         self.begin_revoke_all();
         self.until_revoked().await;
         suspension
@@ -207,14 +211,14 @@ impl KeyLeases {
     /// successor then waits for nothing.
     pub async fn end(&self) {
         if !fail_point("key_leases_end_before_resignation") {
-            self.0.has_ended.store(true, SeqCst);
+            self.shared.has_ended.store(true, SeqCst);
             std::mem::forget(self.suspend().await);
         }
     }
 
     async fn until_acknowledged(&self, revoked: Revoked) {
         let awaited: Vec<_> = {
-            let state = self.0.state.lock();
+            let state = self.shared.state.lock();
             let sessions = state.sessions.iter();
             sessions
                 .filter_map(|(holder, it)| Some((*holder, it.id, it.pending(revoked)?)))
@@ -222,11 +226,11 @@ impl KeyLeases {
         };
         for (holder, id, revocation) in awaited {
             let is_pending = || {
-                let state = self.0.state.lock();
+                let state = self.shared.state.lock();
                 let session = state.sessions.get(&holder);
                 session.is_some_and(|it| it.id == id && !it.has_acknowledged(revocation))
             };
-            while let signal = self.0.acknowledged.notified()
+            while let signal = self.shared.acknowledged.notified()
                 && is_pending()
                 && time::timeout_at(revocation.deadline.into(), signal)
                     .await
@@ -237,16 +241,16 @@ impl KeyLeases {
 
     /// Forgets the sessions and leases that have expired.
     pub(crate) fn sweep(&self) {
-        let sessions = &mut self.0.state.lock().sessions;
+        let sessions = &mut self.shared.state.lock().sessions;
         let now = clock::now();
         sessions.retain(|_, it| it.sweep(now));
-        self.0.has_sessions.store(!sessions.is_empty(), SeqCst);
+        self.shared.has_sessions.store(!sessions.is_empty(), SeqCst);
     }
 }
 
 impl Drop for Suspension<'_> {
     fn drop(&mut self) {
-        self.0.0.state.lock().suspensions -= 1;
+        self.leases.shared.state.lock().suspensions -= 1;
     }
 }
 

@@ -28,7 +28,9 @@ use super::promise::{Promise, Requester};
 
 /// The lock table. An unlocked key uses no memory. Clones share the same state.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct KeyLocks(Arc<Locks>);
+pub(crate) struct KeyLocks {
+    table: Arc<Locks>,
+}
 
 #[derive(Debug, Default)]
 struct Locks {
@@ -59,7 +61,10 @@ pub(crate) struct KeyGuard {
 /// A set of key locks, released when the last clone is dropped, and who they are taken for. The
 /// default is empty.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct HeldKeys(Option<Arc<HeldGuards>>, Requester);
+pub(crate) struct HeldKeys {
+    guards: Option<Arc<HeldGuards>>,
+    requester: Requester,
+}
 
 #[derive(Debug)]
 struct HeldGuards {
@@ -74,17 +79,22 @@ struct HeldGuards {
 
 /// A guard for a multi-key change that readers must see atomically.
 #[derive(Debug)]
-struct Group(KeyLocks);
+struct Group {
+    locks: KeyLocks,
+}
 
 /// An entry in [`Locks::wanted`], removed on drop.
-struct Wanted<'a>(&'a Locks, Arc<[u8]>);
+struct Wanted<'a> {
+    table: &'a Locks,
+    key: Arc<[u8]>,
+}
 
 impl KeyLocks {
     /// Waits for the lock of `key`.
     pub(crate) async fn lock(&self, key: &[u8]) -> KeyGuard {
         let key = Arc::<[u8]>::from(key);
         let mutex = {
-            let mut entry = self.0.keys.entry(key.clone()).or_default();
+            let mut entry = self.table.keys.entry(key.clone()).or_default();
             entry.users += 1;
             entry.mutex.clone()
         };
@@ -119,7 +129,11 @@ impl KeyLocks {
     /// Locks `keys` for a sequence of commands. Readers wait until the locks are released, even for
     /// a single key, so they see no intermediate value.
     pub(crate) async fn isolate(&self, keys: &[Bytes], held: &HeldKeys) -> HeldKeys {
-        if held.0.as_ref().is_some_and(|held| held.group.is_some()) {
+        if held
+            .guards
+            .as_ref()
+            .is_some_and(|held| held.group.is_some())
+        {
             self.extend(keys, held).await;
             return held.clone();
         }
@@ -130,7 +144,7 @@ impl KeyLocks {
     /// Adds `keys` to the locks of `held` and of its clones, which [`Self::isolate`] returned.
     pub(crate) async fn extend(&self, keys: &[Bytes], held: &HeldKeys) {
         let guards = self.lock_missing(keys, held).await;
-        if let Some(held) = &held.0 {
+        if let Some(held) = &held.guards {
             let by_key = guards.into_iter().map(|guard| (guard.key.clone(), guard));
             held.added().extend(by_key);
         }
@@ -157,7 +171,7 @@ impl KeyLocks {
 
     /// Adds the lock of `key` to `guards`, or empties them if a script wants one of them meanwhile.
     async fn lock_or_release(&self, key: &[u8], guards: &mut Vec<KeyGuard>) {
-        let (mut locking, mut wanted) = (pin!(self.lock(key)), self.0.wanted.subscribe());
+        let (mut locking, mut wanted) = (pin!(self.lock(key)), self.table.wanted.subscribe());
         let blocks_script = |keys: &Vec<Arc<[u8]>>| keys.iter().any(|it| has_key(guards, it));
         tokio::select! {
             biased;
@@ -175,48 +189,56 @@ impl KeyLocks {
         if let Some(guard) = self.try_lock(key) {
             return guard;
         }
-        let wanted = Wanted(&self.0, key.into());
-        self.0.wanted.send_modify(|all| all.push(wanted.1.clone()));
+        let wanted = Wanted {
+            table: &self.table,
+            key: key.into(),
+        };
+        self.table
+            .wanted
+            .send_modify(|all| all.push(wanted.key.clone()));
         self.lock(key).await
     }
 
     /// Returns the keys whose locks are held or awaited.
     pub(crate) fn locked(&self) -> Vec<Arc<[u8]>> {
-        self.0.keys.iter().map(|it| it.key().clone()).collect()
+        self.table.keys.iter().map(|it| it.key().clone()).collect()
     }
 
     /// Returns whether a command holds or awaits the lock of `key`.
     pub(crate) fn is_locked(&self, key: &[u8]) -> bool {
-        self.0.keys.contains_key(key)
+        self.table.keys.contains_key(key)
     }
 
     /// Returns a number that changes with every multi-key change, or `None` while one is in
     /// progress. Readers use it like a seqlock.
     pub(crate) fn generation(&self) -> Option<u64> {
-        let ended = self.0.ended_groups.load(SeqCst);
-        (self.0.groups.load(SeqCst) == ended).then_some(ended)
+        let ended = self.table.ended_groups.load(SeqCst);
+        (self.table.groups.load(SeqCst) == ended).then_some(ended)
     }
 }
 
 impl HeldKeys {
     /// Returns the empty set for the commands of a front that makes `promise`.
     pub(crate) fn for_front(promise: Promise) -> Self {
-        Self(None, Requester::Front(promise))
+        Self {
+            guards: None,
+            requester: Requester::Front(promise),
+        }
     }
 
     /// Returns who the locks are taken for. A change must confirm it once its key is locked.
     pub(crate) fn requester(&self) -> &Requester {
-        &self.1
+        &self.requester
     }
 
     /// Returns whether the caller is already within a locked section.
     pub(crate) fn has_any(&self) -> bool {
-        self.0.is_some()
+        self.guards.is_some()
     }
 
     /// Locks `key`, or returns `None` if it is already in this set.
     pub(crate) async fn lock(&self, locks: &KeyLocks, key: &[u8]) -> Option<KeyGuard> {
-        match self.0 {
+        match self.guards {
             None => Some(locks.lock(key).await),
             Some(_) if self.contains(key) => None,
             Some(_) => Some(Box::pin(locks.lock_while_holding(key)).await),
@@ -225,7 +247,7 @@ impl HeldKeys {
 
     /// Returns whether `key` is in this set.
     pub(crate) fn contains(&self, key: &[u8]) -> bool {
-        self.0.as_ref().is_some_and(|held| {
+        self.guards.as_ref().is_some_and(|held| {
             has_key(&held.guards, key)
                 || held.added().contains_key(key)
                 || held.earlier.contains(key)
@@ -233,14 +255,17 @@ impl HeldKeys {
     }
 
     async fn with(&self, guards: Vec<KeyGuard>, group: Option<Group>) -> Self {
-        let requester = self.1.settle().await;
+        let requester = self.requester.settle().await;
         let held = HeldGuards {
             guards,
             added: parking_lot::Mutex::default(),
             group,
             earlier: self.clone(),
         };
-        Self(Some(Arc::new(held)), requester)
+        Self {
+            guards: Some(Arc::new(held)),
+            requester,
+        }
     }
 }
 
@@ -257,28 +282,30 @@ fn has_key(guards: &[KeyGuard], key: &[u8]) -> bool {
 
 impl Drop for Wanted<'_> {
     fn drop(&mut self) {
-        let is_other = |key: &Arc<[u8]>| !Arc::ptr_eq(key, &self.1);
-        self.0.wanted.send_modify(|all| all.retain(is_other));
+        let is_other = |key: &Arc<[u8]>| !Arc::ptr_eq(key, &self.key);
+        self.table.wanted.send_modify(|all| all.retain(is_other));
     }
 }
 
 impl Group {
     fn new(locks: &KeyLocks) -> Self {
-        locks.0.groups.fetch_add(1, SeqCst);
-        Self(locks.clone())
+        locks.table.groups.fetch_add(1, SeqCst);
+        Self {
+            locks: locks.clone(),
+        }
     }
 }
 
 impl Drop for Group {
     fn drop(&mut self) {
-        self.0.0.ended_groups.fetch_add(1, SeqCst);
+        self.locks.table.ended_groups.fetch_add(1, SeqCst);
     }
 }
 
 impl Drop for KeyGuard {
     fn drop(&mut self) {
         self.guard = None;
-        self.locks.0.keys.remove_if_mut(&self.key, |_, entry| {
+        self.locks.table.keys.remove_if_mut(&self.key, |_, entry| {
             entry.users -= 1;
             entry.users == 0
         });
@@ -305,7 +332,7 @@ mod tests {
         assert!(!second.is_finished());
         drop(first);
         second.await.unwrap();
-        assert!(key_locks.0.keys.is_empty());
+        assert!(key_locks.table.keys.is_empty());
     }
 
     #[tokio::test]
@@ -318,7 +345,7 @@ mod tests {
         }
         drop(first);
         drop(key_locks.lock(b"key").await);
-        assert!(key_locks.0.keys.is_empty());
+        assert!(key_locks.table.keys.is_empty());
     }
 
     #[tokio::test]
@@ -340,7 +367,7 @@ mod tests {
         drop(held);
         drop(other.await);
         assert!(key_locks.generation().is_some() && key_locks.generation() != quiet);
-        assert!(key_locks.0.keys.is_empty());
+        assert!(key_locks.table.keys.is_empty());
     }
 
     #[tokio::test]
@@ -375,7 +402,7 @@ mod tests {
         let held = command.await;
         assert!(held.contains(b"a") && held.contains(b"b"));
         drop(held);
-        assert!(key_locks.0.keys.is_empty() && key_locks.0.wanted.borrow().is_empty());
+        assert!(key_locks.table.keys.is_empty() && key_locks.table.wanted.borrow().is_empty());
     }
 
     #[test]
@@ -396,6 +423,6 @@ mod tests {
             threads.spawn(lock_and_unlock);
             lock_and_unlock();
         });
-        assert_eq!(key_locks.0.keys.len(), 0);
+        assert_eq!(key_locks.table.keys.len(), 0);
     }
 }

@@ -135,7 +135,10 @@ impl Objects {
         );
         let write = write.with_reserve_mode(ReserveMode::Whole);
         let opened = writes.open_write(write).await?;
-        let attempt = AbortGuard(self, opened.write);
+        let attempt = AbortGuard {
+            objects: self,
+            write: opened.write,
+        };
         let write = self
             .shared
             .writes
@@ -184,10 +187,13 @@ impl Objects {
 }
 
 /// A guard that aborts a write when dropped, unless the write was committed.
-struct AbortGuard<'a>(&'a Objects, WriteId);
+struct AbortGuard<'a> {
+    objects: &'a Objects,
+    write: WriteId,
+}
 
 impl Drop for AbortGuard<'_> {
     fn drop(&mut self) {
-        self.0.abort(self.1);
+        self.objects.abort(self.write);
     }
 }

@@ -21,8 +21,8 @@ impl OriginSource {
     pub async fn list(&self, prefix: &[u8]) -> Result<Option<Vec<ListedObject>>, PageError> {
         // Always, because a new pin is listed before it takes effect.
         let remembered = str::from_utf8(prefix).ok();
-        let ticket = remembered.map(|it| self.0.listings.lock().begin(it));
-        let objects = self.0.origin.list_objects(prefix).await;
+        let ticket = remembered.map(|it| self.state.listings.lock().begin(it));
+        let objects = self.state.origin.list_objects(prefix).await;
         let objects = objects.map_err(|error| self.failed(error))?;
         if let (Some(prefix), Some(ticket), Some(objects)) = (remembered, ticket, &objects) {
             let mut page = ObjectPage {
@@ -30,7 +30,7 @@ impl OriginSource {
                 ..ObjectPage::default()
             };
             page.objects.sort_by(|a, b| a.key.cmp(&b.key));
-            (self.0.listings.lock()).insert(ticket, everything(prefix), page, clock::now());
+            (self.state.listings.lock()).insert(ticket, everything(prefix), page, clock::now());
         }
         Ok(objects)
     }
@@ -45,13 +45,13 @@ impl OriginSource {
         is_pinned: bool,
         is_cached: impl Fn(&ListedObject) -> bool,
     ) -> Result<Listed, PageError> {
-        let max_age = match self.0.stale_if_error {
+        let max_age = match self.state.stale_if_error {
             _ if is_pinned => Duration::MAX,
             Duration::ZERO => return self.fetch_page(query).await.map(Listed::Current),
-            allowed => allowed.saturating_add(self.0.ttl),
+            allowed => allowed.saturating_add(self.state.ttl),
         };
         let stale = || {
-            let listings = self.0.listings.lock();
+            let listings = self.state.listings.lock();
             let page = |query| listings.page(query, max_age, clock::now());
             let all = everything(&query.prefix);
             let is_usable = !is_pinned || page(&all)?.objects.iter().all(&is_cached);
@@ -64,11 +64,11 @@ impl OriginSource {
         let (source, owned) = (self.clone(), query.clone());
         let mut listing = pin!(task::spawn(async move {
             let _pending = pending;
-            let ticket = source.0.listings.lock().begin(&owned.prefix);
+            let ticket = source.state.listings.lock().begin(&owned.prefix);
             let page = source.fetch_page(&owned).await?;
             let is_whole =
                 owned.after.is_empty() && page.prefixes.is_empty() && page.next.is_none();
-            let mut listings = source.0.listings.lock();
+            let mut listings = source.state.listings.lock();
             // Repetitions of its parts would displace the listing of the pin.
             let is_new = || listings.page(&owned, max_age, clock::now()).as_ref() != Some(&page);
             if !is_pinned || is_whole && is_new() {
@@ -90,20 +90,20 @@ impl OriginSource {
     }
 
     async fn fetch_page(&self, query: &ListQuery) -> Result<ObjectPage, PageError> {
-        let page = self.0.origin.list_page(query).await;
+        let page = self.state.origin.list_page(query).await;
         Ok(page.map_err(|it| self.failed(it))?.unwrap_or_default())
     }
 
     /// Returns whether listings that have been stale for at most `allowed` have no object called `name`.
     pub(crate) fn was_absent(&self, name: &[u8], allowed: Duration) -> bool {
-        let max_age = allowed.saturating_add(self.0.ttl);
-        let listings = self.0.listings.lock();
+        let max_age = allowed.saturating_add(self.state.ttl);
+        let listings = self.state.listings.lock();
         str::from_utf8(name).is_ok_and(|name| listings.lacks(name, max_age, clock::now()))
     }
 
     /// Drops the earlier listings that a write or a delete of the object `name` makes wrong.
     pub(crate) fn invalidate_listings(&self, name: &[u8]) {
-        self.0.listings.lock().invalidate(name);
+        self.state.listings.lock().invalidate(name);
     }
 }
 

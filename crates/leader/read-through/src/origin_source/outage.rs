@@ -29,7 +29,7 @@ impl OriginSource {
         began: Instant,
         request: impl Future<Output = T>,
     ) -> Option<T> {
-        self.unless_late(self.0.stale_if_error, began, request)
+        self.unless_late(self.state.stale_if_error, began, request)
             .await
     }
 
@@ -55,10 +55,10 @@ impl OriginSource {
     /// Returns whether the origin is in an outage, given that a request has been unanswered since
     /// `began`.
     fn is_down(&self, began: Instant) -> bool {
-        let Some(failed_at) = self.0.origin.down_until() else {
+        let Some(failed_at) = self.state.origin.down_until() else {
             return false;
         };
-        let (now, mut probed_at) = (clock::now(), self.0.probed_at.lock());
+        let (now, mut probed_at) = (clock::now(), self.state.probed_at.lock());
         if now < probed_at.map_or(failed_at, |it| it.max(failed_at)) + DOWN_FOR {
             return true;
         }
