@@ -19,7 +19,7 @@ pub(crate) mod smart_client;
 mod tickets;
 mod transfers;
 
-use std::{convert::Infallible, ops::Range, sync::Arc, time::Duration};
+use std::{borrow::Cow, convert::Infallible, ops::Range, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
@@ -30,7 +30,9 @@ use infinicache_objects::{
     Objects, PerTenant, Promise,
 };
 use infinicache_pages::PageError;
-use infinicache_wire::{Attributes, Version, pages::Offsets, write_reference::WriteReference};
+use infinicache_wire::{
+    Attributes, Version, control::PoolStatus, pages::Offsets, write_reference::WriteReference,
+};
 use parking_lot::Mutex;
 
 use self::{
@@ -143,6 +145,29 @@ impl Keyspace {
             self.keys.with_database(*database).encode_owned(key)
         };
         keys.iter().map(stored).collect()
+    }
+
+    /// Returns the stored form of a key in `database`, or in the selected one.
+    fn encode_in<'a>(&self, database: Option<u8>, key: &'a [u8]) -> Result<Cow<'a, [u8]>, Error> {
+        let Some(number) = database else {
+            return Ok(self.keys.encode(key));
+        };
+        let database = Database::new(number.into());
+        let database = database.ok_or_else(|| Error::Refused("DB index is out of range".into()))?;
+        Ok(self.keys.with_database(database).encode(key))
+    }
+
+    /// Returns the pool's code, nodes and proxies.
+    pub fn pool_status(&self) -> PoolStatus {
+        let settings = self.objects.settings();
+        PoolStatus {
+            epoch: settings.epoch.get(),
+            data: settings.code.data() as u8,
+            parity: settings.code.parity() as u8,
+            max_object_bytes: settings.max_object_bytes,
+            nodes: self.features.nodes.availability().status(),
+            proxies: settings.proxies.borrow(),
+        }
     }
 
     /// Checks that the cache may serve requests.

@@ -143,7 +143,6 @@ impl Pass {
     pub(crate) fn new(cache: &ReadThrough, record: &Arc<OriginRecord>) -> Self {
         Self {
             cache: cache.without_locks(),
-
             record: record.clone(),
         }
     }

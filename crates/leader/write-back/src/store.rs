@@ -22,12 +22,11 @@ pub(crate) struct Head {
 
 impl Head {
     pub(crate) async fn store(self, cache: &WriteBack, key: &[u8]) -> Result<(), Error> {
-        let upload = Box::pin(
-            cache
-                .objects
-                .upload_head(key, self.list, Some(&self.attributes)),
-        )
-        .await?;
+        let attributes = Some(&self.attributes);
+        let upload = cache
+            .objects
+            .upload_head(key, self.list, attributes)
+            .await?;
         cache
             .objects
             .writes()

@@ -157,6 +157,7 @@ mod tests {
         assert!(both > 0, "open writes reserve space");
 
         drop(ours);
+        assert_eq!(one.open_writes(), 1);
         assert!(one.cache.writes().find(our_write).is_none());
         assert!(one.cache.writes().find(other_write).is_some());
         assert!(!one.cache.read_leases().is_active(our_lease));

@@ -121,7 +121,8 @@ impl Keyspace {
                 .await?;
         }
         let is_hit = self.count_lookup(key, found.as_ref(), offsets);
-        let page = found.as_ref().and_then(|found| self.readable(found).page);
+        let record = found.as_ref().and_then(|found| found.0.origin_record());
+        let page = record.and_then(|record| self.features.read_through.only_page(record));
         if wanted.is_none()
             && page.is_none()
             && let Some(elsewhere) = found.take()

@@ -1,14 +1,11 @@
 //! The writes of smart clients and fronts, which send chunks to the nodes themselves.
 
-use std::borrow::Cow;
-
 use bytes::Bytes;
 use infinicache_engine::{Error, Pool, WriteOptions};
-
 use infinicache_objects::{Database, ReserveMode, Role};
 use infinicache_wire::{
     Attributes, MemberId, Version, WriteId,
-    control::{CommitReply, Opened, Placed, PoolStatus},
+    control::{CommitReply, Opened, Placed},
     token::Permission,
     write_back::{BacklogReply, BacklogRequest},
 };
@@ -30,19 +27,6 @@ pub struct WriteTarget<'a> {
 }
 
 impl Keyspace {
-    /// Returns the pool's code, nodes and proxies.
-    pub fn pool_status(&self) -> PoolStatus {
-        let settings = self.objects.settings();
-        PoolStatus {
-            epoch: settings.epoch.get(),
-            data: settings.code.data() as u8,
-            parity: settings.code.parity() as u8,
-            max_object_bytes: settings.max_object_bytes,
-            nodes: self.features.nodes.availability().status(),
-            proxies: settings.proxies.borrow(),
-        }
-    }
-
     /// Opens a write that belongs to `owned`, on the members in `proposal` if they are suitable.
     /// With `direct`, the result has routes to the members.
     pub async fn open_write(
@@ -189,19 +173,5 @@ impl Keyspace {
     pub fn abort_write(&self, write: WriteId) {
         self.objects.cancel_ticket(write);
         self.objects.abort(write);
-    }
-
-    /// Returns the stored form of a key in `database`, or in the selected one.
-    pub(super) fn encode_in<'a>(
-        &self,
-        database: Option<u8>,
-        key: &'a [u8],
-    ) -> Result<Cow<'a, [u8]>, Error> {
-        let Some(number) = database else {
-            return Ok(self.keys.encode(key));
-        };
-        let database = Database::new(number.into());
-        let database = database.ok_or_else(|| Error::Refused("DB index is out of range".into()))?;
-        Ok(self.keys.with_database(database).encode(key))
     }
 }

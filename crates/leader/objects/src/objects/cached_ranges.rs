@@ -26,16 +26,14 @@ impl OriginObjects {
         self.gaps(origin, &(0..origin.record.size), Catalog::peek_on_nodes)
     }
 
-    /// Returns the total length of those parts.
+    /// Returns how many bytes of the object are not on the nodes.
     pub fn bytes_missing_on_nodes(&self, origin: &OriginRecord) -> u64 {
-        let gaps = self.missing_on_nodes(origin);
-        gaps.iter().map(|gap| gap.end - gap.start).sum()
+        total_length(&self.missing_on_nodes(origin))
     }
 
     /// Returns how many bytes of `range` are neither on the nodes nor in the backing store.
     pub fn missing_bytes(&self, origin: &OriginRecord, range: &Range<u64>) -> u64 {
-        let gaps = self.gaps(origin, range, Catalog::peek);
-        gaps.iter().map(|gap| gap.end - gap.start).sum()
+        total_length(&self.gaps(origin, range, Catalog::peek))
     }
 
     /// Returns the parts of `range` that are neither in an extent nor in a page that `find_page` returns.
@@ -108,4 +106,8 @@ impl Objects {
         let within = slices.take_while(|slice| slice.range.start < range.end);
         Some(within.map(|slice| slice.clip(&range)).collect())
     }
+}
+
+fn total_length(ranges: &[Range<u64>]) -> u64 {
+    ranges.iter().map(|range| range.end - range.start).sum()
 }

@@ -53,7 +53,6 @@ impl OneNode {
             peer_format: watch::channel(u8::MAX).1,
             policies: Arc::default(),
             log: None,
-
             buffer_bytes: 1 << 20,
         };
         let (cache, parts) = Objects::new(settings, pool.nodes.clone(), Vec::new());

@@ -4,8 +4,7 @@ use std::{collections::VecDeque, io, ops::Range, sync::Arc};
 
 use bytes::{Buf, Bytes};
 use infinicache_engine::{Error, Pieces, Reader, Source, zeros};
-use infinicache_host::boxed;
-use infinicache_host::hash::HashMap;
+use infinicache_host::{boxed, hash::HashMap};
 use infinicache_wire::WriteId;
 
 use super::{Objects, stored_extents::StoredExtent};
