@@ -102,14 +102,11 @@ pub trait Directory: Send + Sync + 'static {
     /// Streams a range after [`Page::Relayed`].
     fn relay(&self, range: Range<u64>) -> Chunks;
 
-    /// Asks the cache to fetch `range` without this process's memory. Returns whether it does.
-    fn prefetch(&self, _range: Range<u64>) -> BoxFuture<'_, bool> {
-        Box::pin(std::future::ready(false))
-    }
-
-    /// Returns whether [`Self::prefetch`] is worth giving up a lease for.
-    fn can_prefetch(&self) -> bool {
-        false
+    /// Returns a request that the cache fetch `range` without this process's memory, or `None` if it cannot be asked.
+    ///
+    /// Nothing is sent until the request is awaited. Its result is whether the cache fetches the range.
+    fn prefetch(&self, _range: Range<u64>) -> Option<BoxFuture<'_, bool>> {
+        None
     }
 
     /// Returns whether page `index` is known to be cached, so that it needs no fetching ahead.

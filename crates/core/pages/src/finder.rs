@@ -2,6 +2,7 @@
 
 use std::{future, sync::Arc, time::Duration};
 
+use futures_util::future::BoxFuture;
 use infinicache_engine::Reservation;
 use infinicache_host::clock;
 use infinicache_wire::pages::Intent;
@@ -99,11 +100,11 @@ impl Finder {
         let may_get_help = matches!(page, Page::Missing(Some(_)))
             && query.index == 0
             && query.intent == Intent::Read
-            && length > SMALL_PAGE_BYTES
-            && directory.can_prefetch();
-        if !may_get_help {
+            && length > SMALL_PAGE_BYTES;
+        let end = limit.min(WINDOW * record.page_bytes);
+        let Some(prefetch) = may_get_help.then(|| directory.prefetch(0..end)).flatten() else {
             return Ok(page);
-        }
+        };
         let origin = record.origin.unwrap_or(0);
         *share = pages.memory().take_now(origin, length);
         if share.is_some() {
@@ -114,19 +115,18 @@ impl Finder {
         *share = tokio::select! {
             biased;
             taken = pages.memory().take(origin, length) => Some(taken),
-            () = Box::pin(self.until_prefetched(query, limit)) => None,
+            () = Box::pin(self.until_prefetched(query, prefetch)) => None,
         };
         directory.find(query.clone()).await
     }
 
-    /// Has the cache fetch the first pages up to `limit`, and waits for that of `query`. Never completes if the
+    /// Sends the `prefetch` of the first pages, and waits for the page of `query`. Never completes if the
     /// cache does not fetch it.
-    async fn until_prefetched(&self, query: &PageQuery, limit: u64) {
+    async fn until_prefetched(&self, query: &PageQuery, prefetch: BoxFuture<'_, bool>) {
         let directory = &self.directory;
         let began = clock::now();
-        let end = limit.min(WINDOW * directory.record().page_bytes);
         time::sleep(MIN_PAUSE).await;
-        if !directory.prefetch(0..end).await {
+        if !prefetch.await {
             return future::pending().await;
         }
         let peek = PageQuery {

@@ -274,18 +274,14 @@ impl Directory for RemoteDirectory {
         stream::try_unfold(None, next).boxed()
     }
 
-    fn prefetch(&self, range: Range<u64>) -> BoxFuture<'_, bool> {
-        async move {
+    fn prefetch(&self, range: Range<u64>) -> Option<BoxFuture<'_, bool>> {
+        let request = async move {
             let leader = self.0.leader();
             let warming = leader.warm(&self.0.value.key, vec![range]).await;
             warming.is_ok_and(|warming| warming.is_some_and(|warming| warming.is_running))
-        }
-        .boxed()
-    }
-
-    fn can_prefetch(&self) -> bool {
+        };
         // `IC.WARM` has only the selected database.
-        self.0.value.database.is_none()
+        self.0.value.database.is_none().then(|| request.boxed())
     }
 
     fn is_cached(&self, index: u64) -> bool {
