@@ -170,7 +170,8 @@ impl WriteBack {
             let Some(entry) = self.visible_entry(&queue, entry) else {
                 continue;
             };
-            let exists = self.entry_value(entry).is_some();
+            // Not by its head: if that has just vanished, the origin may have the write, or still get it.
+            let exists = !entry.is_absent();
             sizes.insert(
                 String::from_utf8_lossy(rest).into_owned(),
                 exists.then_some(entry.key.size),
@@ -212,5 +213,89 @@ impl WriteBack {
             value: self.entry_value(entry),
             is_flushed: matches!(entry.state, State::Published(_)),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use infinicache_engine::Pool;
+    use infinicache_objects::fixture::OneNode;
+    use infinicache_pages::Pages;
+    use infinicache_parking::Parking;
+    use infinicache_read_through::{OriginOwner, ReadThrough, ReadThroughParts};
+    use infinicache_transfers::Transfers;
+    use infinicache_wire::{Version, write_back::WriteBackOptions};
+
+    use super::*;
+    use crate::backlog::Backlogs;
+
+    /// Returns the write-back of a cache with the one bucket `saves`.
+    fn write_back(node: &OneNode) -> WriteBack {
+        let nodes = &node.pool.nodes;
+        let transfers = Transfers::new(1 << 20, nodes.clone(), &node.parts);
+        let pages = Pages::new(node.cache.budget().clone());
+        let parking = Parking::new(
+            node.cache.clone(),
+            nodes.clone(),
+            transfers.clone(),
+            &node.parts,
+            Arc::default(),
+            pages.clone(),
+            Default::default(),
+        );
+        let parts = ReadThroughParts {
+            owner: &OriginOwner::new(Arc::default(), Arc::default()),
+            nodes: nodes.clone(),
+            transfers: transfers.clone(),
+            parking,
+            pages,
+            objects: &node.parts,
+            collections: &[],
+            written_back: Vec::new(),
+        };
+        let read_through = ReadThrough::new(node.cache.clone(), parts);
+        let backlogs = Backlogs::new(&[("saves".into(), WriteBackOptions::default())], 1);
+        WriteBack::new(
+            node.cache.clone(),
+            &node.parts,
+            Arc::new(backlogs),
+            nodes.clone(),
+            transfers,
+            read_through,
+            Arc::default(),
+        )
+    }
+
+    #[tokio::test]
+    async fn write_whose_head_has_vanished_is_not_listed_as_deleted() {
+        let node = OneNode::new().await;
+        let cache = write_back(&node);
+        let entry = |owner: &'static str, sequence| {
+            Entry::new(EntryKey {
+                owner: owner.into(),
+                sequence,
+                size: 7,
+                version: Version {
+                    epoch: 1,
+                    counter: sequence,
+                },
+                ..EntryKey::default()
+            })
+        };
+        let mut deleted = entry("saves/deleted", 1);
+        deleted.key.is_delete = true;
+        let mut lost = entry("saves/lost", 2);
+        lost.state = State::Lost;
+        // The catalog has no head for this entry, and the flusher has yet to notice that.
+        let vanished = entry("saves/vanished", 3);
+        let backlog = cache.shared.backlogs.of(b"saves/").unwrap();
+        for entry in [deleted, lost, vanished] {
+            backlog.change(|queue| queue.push(entry));
+        }
+
+        let sizes = cache.unflushed_sizes(b"saves/");
+        assert_eq!(sizes["deleted"], None);
+        assert_eq!(sizes["lost"], None);
+        assert_eq!(sizes["vanished"], Some(7));
     }
 }
