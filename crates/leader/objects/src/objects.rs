@@ -469,12 +469,8 @@ impl Objects {
     ///
     /// [`Closed`] during recovery, and while the leader has no lease.
     pub fn check_open(&self) -> Result<(), Closed> {
-        let is_log_loading = self
-            .shared
-            .metadata
-            .log
-            .as_ref()
-            .is_some_and(|log| !log.is_open());
+        let log = self.shared.metadata.log.as_ref();
+        let is_log_loading = log.is_some_and(|log| !log.is_open());
         if is_log_loading || self.shared.nodes.prepare_phase().is_recovering() {
             return Err(Closed::Loading);
         }

@@ -34,24 +34,18 @@ fn room_after_growth(cache: &ReadThrough, origin: &OriginRecord) -> u64 {
     if created >= cache.shared.nodes.platform().max_nodes() {
         return 0;
     }
-    let quota = cache
-        .shared
-        .limits
-        .smallest_quota(&origin.key)
-        .map_or(u64::MAX, |(bytes, _)| bytes);
+    let smallest = cache.shared.limits.smallest_quota(&origin.key);
+    let quota = smallest.map_or(u64::MAX, |(bytes, _)| bytes);
     cache.shared.room.max_room().min(quota)
 }
 
 /// Returns whether a page of the object should be stored.
 pub(crate) fn admits(cache: &ReadThrough, origin: &OriginRecord) -> bool {
     let page_bytes = origin.record.page(0).end;
+    let limits = &cache.shared.limits;
     origin.is_tracked
         && page_bytes <= cache.objects.settings().max_object_bytes
-        && cache
-            .shared
-            .limits
-            .check_quotas(&origin.key, page_bytes)
-            .is_ok()
+        && limits.check_quotas(&origin.key, page_bytes).is_ok()
         && (!cache.objects.retention().is_pinned(&origin.key)
             || cache.shared.room.may_keep(page_bytes))
 }
@@ -70,12 +64,9 @@ pub(crate) fn would_keep(cache: &ReadThrough, origin: &OriginRecord, index: u64)
     // The leased pages may not have reserved their space yet.
     let leased = origin.fetches().leased().len() as u64 * arena.page_bytes;
     let is_within = |used: u64, capacity: u64| used + leased < capacity / 100 * FITS_PERCENT;
+    let used_of_quota = || cache.objects.catalog().tally(&arena.prefix).bytes;
     let is_free = is_within(on_nodes, cache.shared.room.max_room())
-        && (arena.prefix.is_empty()
-            || is_within(
-                cache.objects.catalog().tally(&arena.prefix).bytes,
-                arena.capacity,
-            ));
+        && (arena.prefix.is_empty() || is_within(used_of_quota(), arena.capacity));
     is_free
         || cache
             .shared
@@ -158,12 +149,8 @@ pub(crate) fn arena_of(cache: &ReadThrough, key: &[u8], page_bytes: u64) -> Aren
         cache.shared.room.capacity_for(key, page_bytes),
         Prefix::default(),
     );
-    let (capacity, prefix) = cache
-        .shared
-        .limits
-        .smallest_quota(key)
-        .into_iter()
-        .fold(pool, Ord::min);
+    let quota = cache.shared.limits.smallest_quota(key);
+    let (capacity, prefix) = quota.into_iter().fold(pool, Ord::min);
     Arena {
         prefix,
         capacity,

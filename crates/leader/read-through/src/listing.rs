@@ -110,13 +110,10 @@ impl Lister<'_> {
         let Some(record) = self.cache.shared.records.current(&key) else {
             return !self.has_origin(&entry.key);
         };
+        let origins = &self.cache.shared.origins;
         record.is_confirmed()
             && reconcile(&mut entry, &record)
-            && self
-                .cache
-                .shared
-                .origins
-                .has_range(&record, &(0..entry.size))
+            && origins.has_range(&record, &(0..entry.size))
     }
 
     /// Gives `entry` the version of its cached record, or expires that if it differs.

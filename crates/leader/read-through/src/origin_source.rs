@@ -207,10 +207,8 @@ impl OriginSource {
 
     /// Records that the object `name` has changed, or may have.
     pub(crate) fn record_change(&self, name: &[u8], change: Change) {
-        self.state
-            .busy_keys
-            .lock()
-            .record(name, change, clock::now());
+        let mut busy_keys = self.state.busy_keys.lock();
+        busy_keys.record(name, change, clock::now());
     }
 
     /// See [`BusyKeys::is_busy`].
@@ -247,12 +245,7 @@ impl OriginSource {
     /// Returns whether the origin shows no change of `record`, which has no validator. A web server's
     /// file gets one once its time is long enough ago to be trusted.
     async fn seems_unchanged(&self, name: &[u8], record: &Record) -> Result<bool, PageError> {
-        match self
-            .state
-            .origin
-            .revalidate(name, &ObjectInfo::default())
-            .await
-        {
+        match self.origin().revalidate(name, &ObjectInfo::default()).await {
             Ok(Revalidation::Changed(info)) => {
                 Ok(validator::encode(&info).is_none()
                     && info.size.is_none_or(|it| it == record.size))

@@ -153,9 +153,8 @@ impl Probation {
             let used = page.reference_bit().last_use();
             let limit = MIN_HISTORY.max(2 * objects.catalog().count());
             stays.insert(hash((&record.key, leaving.index)), used, limit);
-            let oldest = objects
-                .catalog()
-                .oldest_use(Scope::Prefix(&arena.prefix), leaving.bytes);
+            let scope = Scope::Prefix(&arena.prefix);
+            let oldest = objects.catalog().oldest_use(scope, leaving.bytes);
             if oldest.is_none_or(|it| it >= leaving.since) {
                 objects.catalog().reject(&page);
                 if record.record.pages() > 1 {

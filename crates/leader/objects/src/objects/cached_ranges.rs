@@ -94,12 +94,8 @@ impl Objects {
             let list = object.extents().filter(|list| list.is_composed())?;
             return Some(list.slices(range, usize::MAX));
         };
-        if !self
-            .shared
-            .origins
-            .gaps(origin, &range, |_, _| None)
-            .is_empty()
-        {
+        let gaps = self.shared.origins.gaps(origin, &range, |_, _| None);
+        if !gaps.is_empty() {
             return None;
         }
         let slices = origin.slices_from(range.start).iter();

@@ -149,7 +149,7 @@ impl Composer<'_> {
         self.check_kept_quotas(prefix, slices.iter().map(Slice::len).sum())?;
         let prepared = self.head(slices, &[record, prefix]).await?;
         if let Ok(upload) = &prepared {
-            let write = self.cache.shared.writes.open().get(upload.write());
+            let write = self.cache.writes().find(upload.write());
             parts.push(found);
             write.ok_or(Error::NoWrite)?.prepare_commit(None, parts);
         }
@@ -185,8 +185,7 @@ impl Composer<'_> {
                 };
                 let (write, size) = (upload.write(), upload.size());
                 cache
-                    .shared
-                    .writes
+                    .writes()
                     .set_attributes(write, size, self.attributes)
                     .await?;
                 Ok(Ok(upload))
@@ -207,7 +206,7 @@ impl Composer<'_> {
             return Ok(Err(ComposeReply::SourceChanged));
         };
         let cache = self.cache;
-        let retention = cache.shared.metadata.catalog.retention();
+        let retention = cache.catalog().retention();
         let placement = &cache.shared.writes.placement;
         let policy = |key: ObjectKey<'_>| {
             let code = placement.full_code(key, None);
@@ -230,17 +229,13 @@ impl Composer<'_> {
         let size: u64 = slices.iter().map(Slice::len).sum();
         // A range keeps all of its extents in memory, which its quota does not count.
         let extents = slices.iter().map(|it| it.extent.key());
-        let extents = extents.filter_map(|key| cache.shared.metadata.catalog.peek(key));
+        let extents = extents.filter_map(|key| cache.catalog().peek(key));
         if size < source.size() && extents.map(|it| it.size()).sum::<u64>() > 4 * size {
             return Ok(Err(ComposeReply::MustCopy));
         }
         let prepared = self.head(slices, &[]).await?;
         if let Ok(upload) = &prepared {
-            cache
-                .shared
-                .writes
-                .count_shared(upload.write(), size)
-                .await?;
+            cache.writes().count_shared(upload.write(), size).await?;
         }
         Ok(prepared)
     }
@@ -250,16 +245,15 @@ impl Composer<'_> {
         let cache = self.cache;
         let key = self.key;
         let upload = (Database::of(key) == Database::UPLOADS)
-            .then(|| self.cache.shared.metadata.uploads.of_part(key));
+            .then(|| cache.shared.metadata.uploads.of_part(key));
         if upload.is_some() {
             cache
-                .shared
-                .writes
+                .writes()
                 .check_part_length(key, slices.iter().map(Slice::len).sum())?;
         }
         let extents = Vec::from_iter(slices.iter().map(|it| it.extent.clone()));
         let list = ExtentList::compose(
-            &self.cache.shared.metadata.extents,
+            &cache.shared.metadata.extents,
             key,
             slices,
             consumed,
@@ -273,16 +267,12 @@ impl Composer<'_> {
             return Ok(Err(ComposeReply::MustCopy));
         };
         // From here on the list keeps its extents from being evicted.
-        let is_stored = |key| self.cache.shared.metadata.catalog.peek(key).is_some();
+        let is_stored = |key| cache.catalog().peek(key).is_some();
         if !extents.iter().all(|it| is_stored(it.key())) && !fail_point("lists_are_complete") {
             return Ok(Err(ComposeReply::SourceChanged));
         }
-        cache.shared.writes.check_composed_length(list.size())?;
-        self.cache
-            .shared
-            .metadata
-            .quotas
-            .check_size(key, list.size())?;
+        cache.writes().check_composed_length(list.size())?;
+        cache.shared.metadata.quotas.check_size(key, list.size())?;
         cache
             .upload_head(key, Some(list), self.attributes)
             .await

@@ -37,12 +37,7 @@ impl Objects {
     #[boxed]
     pub async fn clear(&self, prefix: &Prefix, database: Option<Database>) -> Result<(), Error> {
         let _suspension = self.key_leases().suspend().await;
-        let _flushing = self
-            .shared
-            .metadata
-            .catalog
-            .key_changes()
-            .flushing(prefix.clone());
+        let _flushing = self.catalog().key_changes().flushing(prefix.clone());
         let scope = FlushScope {
             prefix: prefix.clone(),
             database,
@@ -108,7 +103,7 @@ impl Objects {
     ///
     /// Fails if nodes or the backing store do not respond. The caller should retry later.
     pub(crate) async fn finish_flushes(&self) -> Result<(), Error> {
-        let catalog = &self.shared.metadata.catalog;
+        let catalog = self.catalog();
         let mut flushes = catalog.flushes();
         // A third reference belongs to a request that may still store the marker.
         flushes.retain(|flush| Arc::strong_count(flush) == 2);
@@ -139,12 +134,7 @@ impl Objects {
         let key = flush.marker_key();
         self.put(&key, Bytes::new(), &WriteOptions::default())
             .await?;
-        let marker = self
-            .shared
-            .metadata
-            .catalog
-            .peek(&key)
-            .ok_or(Error::NoWrite)?;
+        let marker = self.catalog().peek(&key).ok_or(Error::NoWrite)?;
         flush.marker.get_or_init(|| marker);
         Ok(())
     }
@@ -176,7 +166,7 @@ impl Objects {
     ) -> Result<(), Error> {
         let mut from = Some(0);
         while let Some(slot) = from {
-            let (objects, next) = self.shared.metadata.catalog.walk(prefix, slot, BATCH_SIZE);
+            let (objects, next) = self.catalog().walk(prefix, slot, BATCH_SIZE);
             let matching = objects.into_iter().filter(|object| should_delete(object));
             let keys = matching
                 .map(|it| Bytes::copy_from_slice(it.key()))

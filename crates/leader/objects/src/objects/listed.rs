@@ -22,11 +22,8 @@ impl Objects {
     ) -> Result<Upload<Self>, Error> {
         let upload = self.upload(key, 0, false, Bytes::new()).await?;
         let (write, content) = (upload.write(), list.map(Content::Listed));
-        self.shared.writes.set_content(write, content).await?;
-        self.shared
-            .writes
-            .set_attributes(write, 0, attributes)
-            .await?;
+        self.writes().set_content(write, content).await?;
+        self.writes().set_attributes(write, 0, attributes).await?;
         Ok(upload)
     }
 

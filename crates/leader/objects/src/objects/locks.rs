@@ -12,35 +12,22 @@ impl Objects {
     /// until that handle and its clones are dropped.
     #[boxed]
     pub async fn lock(&self, keys: &[Bytes]) -> Self {
-        let held = self
-            .shared
-            .metadata
-            .key_locks
-            .lock_all(keys, &self.held)
-            .await;
-        self.with_locks(held)
+        let locks = &self.shared.metadata.key_locks;
+        self.with_locks(locks.lock_all(keys, &self.held).await)
     }
 
     /// Locks `keys` like [`Self::lock`], and also hides their intermediate values from readers.
     #[boxed]
     pub async fn isolate(&self, keys: &[Bytes]) -> Self {
-        let held = self
-            .shared
-            .metadata
-            .key_locks
-            .isolate(keys, &self.held)
-            .await;
-        self.with_locks(held)
+        let locks = &self.shared.metadata.key_locks;
+        self.with_locks(locks.isolate(keys, &self.held).await)
     }
 
     /// Adds `keys` to the locks of a handle that [`Self::isolate`] returned, and of its clones.
     #[boxed]
     pub async fn isolate_more(&self, keys: &[Bytes]) {
-        self.shared
-            .metadata
-            .key_locks
-            .extend(keys, &self.held)
-            .await;
+        let locks = &self.shared.metadata.key_locks;
+        locks.extend(keys, &self.held).await;
     }
 
     /// Returns a handle that holds no locks, for work that outlives a command.

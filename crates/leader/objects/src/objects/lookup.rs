@@ -55,7 +55,7 @@ impl Objects {
 
     /// Returns the object of a key, even if it expired or was flushed. Does not mark it as used.
     pub fn stored(&self, key: &[u8]) -> Option<Arc<Object>> {
-        self.shared.metadata.catalog.peek(key)
+        self.catalog().peek(key)
     }
 
     /// Waits until a multi-key change that includes `key` has finished, so that it appears atomic.
@@ -70,18 +70,14 @@ impl Objects {
     /// Returns a consistent snapshot of the values of `keys`.
     pub async fn find_all(&self, keys: &[Bytes]) -> Vec<Option<ObjectRef>> {
         let find = || keys.iter().map(|key| self.find(key)).collect();
+        let locks = &self.shared.metadata.key_locks;
         // Read without locks first. The result is consistent if no multi-key change overlapped it.
-        let quiet = self.shared.metadata.key_locks.generation();
+        let quiet = locks.generation();
         let found = find();
-        if quiet.is_some() && self.shared.metadata.key_locks.generation() == quiet {
+        if quiet.is_some() && locks.generation() == quiet {
             return found;
         }
-        let _held = self
-            .shared
-            .metadata
-            .key_locks
-            .lock_all(keys, &self.held)
-            .await;
+        let _held = locks.lock_all(keys, &self.held).await;
         find()
     }
 
@@ -97,17 +93,10 @@ impl Objects {
         let mut left = count.saturating_mul(10);
         while keys.len() < count && left > 0 {
             let batch = (count - keys.len()).min(left).min(SCAN_BATCH);
-            let (objects, next) = self
-                .shared
-                .metadata
-                .catalog
-                .walk(&namespace.prefix, from, batch);
+            let (objects, next) = self.catalog().walk(&namespace.prefix, from, batch);
             let live = objects
                 .iter()
-                .filter(|it| {
-                    !it.expiration().is_expired(now_ms)
-                        && !self.shared.metadata.catalog.is_flushed(it)
-                })
+                .filter(|it| !it.expiration().is_expired(now_ms) && !self.catalog().is_flushed(it))
                 .filter_map(|object| namespace.decode(object.key()));
             keys.extend(live.map(Bytes::copy_from_slice));
             let Some(next) = next else {
@@ -120,16 +109,10 @@ impl Objects {
 
     /// Returns a random live key. The distribution is not uniform.
     pub fn random_key(&self, namespace: &Namespace) -> Option<Bytes> {
-        if self
-            .shared
-            .metadata
-            .catalog
-            .count_live(namespace, self.now_ms())
-            == 0
-        {
+        if self.catalog().count_live(namespace, self.now_ms()) == 0 {
             return None;
         }
-        let slots = self.shared.metadata.catalog.slots() as u64;
+        let slots = self.catalog().slots() as u64;
         let from = random::u64().unwrap_or(0).checked_rem(slots)?;
         self.next_key(namespace, from)
             .or_else(|| self.next_key(namespace, 0))
@@ -150,7 +133,7 @@ impl Objects {
 
     /// Returns the number of unexpired keys in a namespace.
     pub fn count_live(&self, keys: &Namespace) -> u64 {
-        self.shared.metadata.catalog.count_live(keys, self.now_ms())
+        self.catalog().count_live(keys, self.now_ms())
     }
 
     /// Returns a page of the keys in a namespace, in byte order. After a cancellation, a later call continues to index
@@ -159,10 +142,7 @@ impl Objects {
     pub async fn list(&self, keys: &Namespace, request: &ListRequest) -> ListPage {
         let mut listing = Listing::new(keys, request);
         loop {
-            self.shared
-                .metadata
-                .catalog
-                .advance(&mut listing, self.now_ms());
+            self.catalog().advance(&mut listing, self.now_ms());
             if listing.is_complete() {
                 return listing.finish();
             }
@@ -173,7 +153,7 @@ impl Objects {
 
     /// Starts to watch a stored key for changes.
     pub fn watch(&self, key: &[u8]) -> WatchedKey {
-        self.shared.metadata.catalog.watch(key, self.now_ms())
+        self.catalog().watch(key, self.now_ms())
     }
 
     /// Returns the chunks of `found`, with the tokens to read them.
@@ -206,7 +186,7 @@ impl Objects {
 
     /// Returns the current reasons to keep objects, for a caller that judges many.
     pub fn retention(&self) -> Arc<Retention> {
-        self.shared.metadata.catalog.retention()
+        self.catalog().retention()
     }
 
     /// Derives the role of a stored key.

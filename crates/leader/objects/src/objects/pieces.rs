@@ -40,7 +40,7 @@ impl Objects {
             object.extents().is_none() && self.shared.metadata.age(object) >= Self::MERGE_AFTER;
         // Leave a value over its quota to the rewrite, which refuses it with the usual error.
         let mut quotas = self.shared.metadata.quotas.of(object.key());
-        let catalog = &self.shared.metadata.catalog;
+        let catalog = self.catalog();
         let is_too_large = quotas.any(|quota| {
             // With evict=never, the other values cannot make room afterwards.
             let others = if catalog.retention().keeps_all_of(&quota.prefix) {
@@ -53,7 +53,7 @@ impl Objects {
         if is_cheap || is_old || is_too_large || object.residence.is_parked() {
             return Ok(false);
         }
-        self.shared.writes.check_length(end)?;
+        self.writes().check_length(end)?;
         self.held.requester().confirm().await?;
         self.shared.metadata.admit_change(object.key()).await?;
         let growing = object.extents();

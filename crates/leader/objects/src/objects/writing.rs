@@ -60,8 +60,7 @@ impl Objects {
         proposal: &[MemberId],
         part: Option<PartWrite>,
     ) -> Result<Opened, Error> {
-        self.shared
-            .writes
+        self.writes()
             .open_on(key, size, blind, room_for, proposal, part)
             .await
     }
@@ -100,10 +99,9 @@ impl Objects {
         upload: Upload<Self>,
         object: &Object,
     ) -> Result<bool, Error> {
-        let write = self.shared.writes.open().get(upload.write());
+        let write = self.writes().find(upload.write());
         write.ok_or(Error::NoWrite)?.state().keeps_version = true;
-        self.shared
-            .writes
+        self.writes()
             .set_attributes(upload.write(), upload.size(), object.attributes())
             .await?;
         stall_point("commit_restored").await;
