@@ -90,7 +90,7 @@ impl PinKeeper {
         let (mut seen, mut failures) = (None, 0);
         let generation = self.preloads.generation();
         loop {
-            let version = Some((self.cache.pins_version(), self.preloads.generation()));
+            let version = Some((self.cache.room().pins_version(), self.preloads.generation()));
             if version != seen && self.cache.check_open().is_ok() {
                 // The clients' pins are kept even while the declared ones cannot be added.
                 let added = self.declare().await;
@@ -119,7 +119,9 @@ impl PinKeeper {
 
     /// Adds and removes declared pins, and returns whether any was added.
     async fn declare(&self) -> Result<bool> {
-        if self.cache.pins_version().is_none() && self.preloads.select(|it| it.pinned).is_empty() {
+        if self.cache.room().pins_version().is_none()
+            && self.preloads.select(|it| it.pinned).is_empty()
+        {
             return Ok(false);
         }
         let declare = |pins: &mut Vec<Pin>| self.preloads.declare(pins);
@@ -142,16 +144,16 @@ impl PinKeeper {
     /// Reads the list, and protects what it names.
     async fn load(&self) -> Result<Vec<Pin>> {
         loop {
-            let version = self.cache.pins_version();
+            let version = self.cache.room().pins_version();
             let pins = match version {
                 Some(_) => Box::pin(self.store.connect().await?.pins()).await?,
                 None => Vec::new(),
             };
             // An outdated list must not replace a newer one.
-            if self.cache.pins_version() == version {
+            if self.cache.room().pins_version() == version {
                 let mut metadata = self.metadata.lock();
                 metadata.retain(|name, _| pins.iter().any(|pin| pin.name == *name));
-                self.cache.set_pinned(pinned(&pins, &metadata));
+                self.cache.room().set_pinned(pinned(&pins, &metadata));
                 self.preloads.record_pins(&pins);
                 return Ok(pins);
             }
@@ -186,10 +188,10 @@ impl PinKeeper {
 
     /// Waits until pinned pages are lost, or there have been more than `uncached_writes`.
     async fn until_gap(&self, uncached_writes: u64) {
-        let complete = self.cache.kept().pinned_bytes;
+        let complete = self.cache.room().kept().pinned_bytes;
         loop {
             time::sleep(RETRY.wait(0)).await;
-            if self.cache.kept().pinned_bytes < complete
+            if self.cache.room().kept().pinned_bytes < complete
                 || self.cache.uncached_pinned_writes() > uncached_writes
             {
                 return;
@@ -335,19 +337,20 @@ impl PinKeeper {
             .map(|other| other.room_bytes.max(other.bytes))
             .sum();
         content.check_quota()?;
-        let taken = self.cache.kept().reserved_bytes.saturating_add(pinned);
+        let pool = self.cache.room();
+        let taken = pool.kept().reserved_bytes.saturating_add(pinned);
         let room = content.room(&self.cache.room_cost(true));
         let needed = taken.saturating_add(room);
         // The code that survives a host is known only once nodes have started on all hosts.
         let deadline = clock::now() + NODE_START_TIMEOUT;
-        while (self.cache.kept().room_bytes + 1..=self.cache.max_room()).contains(&needed)
-            && self.cache.may_gain_hosts()
+        while (pool.kept().room_bytes + 1..=pool.max_room()).contains(&needed)
+            && pool.may_gain_hosts()
             && clock::now() < deadline
         {
-            self.cache.expect_bytes(pin.name.as_bytes(), room);
+            pool.expect_bytes(pin.name.as_bytes(), room);
             time::sleep(POLL_INTERVAL).await;
         }
-        let free = self.cache.kept().room_bytes.saturating_sub(taken);
+        let free = pool.kept().room_bytes.saturating_sub(taken);
         // The code may have become wider meanwhile, and may do so again with the advised capacity.
         let cost = self.cache.room_cost(true);
         let room = content.room(&cost);

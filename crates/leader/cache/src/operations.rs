@@ -3,11 +3,8 @@
 use std::ops::Range;
 
 use infinicache_engine::{Budget, Error, HotCache, MuxLink, Pool};
-use infinicache_objects::{Closed, Database, KeyLeases, Pinned};
-use infinicache_wire::{
-    ChunkId, MemberId, Version,
-    cache_report::{KeptReport, TransferReport},
-};
+use infinicache_objects::{Closed, Database, KeyLeases, Room};
+use infinicache_wire::{ChunkId, MemberId, cache_report::TransferReport};
 
 use crate::cache::Cache;
 
@@ -56,44 +53,14 @@ impl Cache {
         self.objects.peers_recover(format)
     }
 
-    /// Returns how many bytes of large values fit once the pool has grown to its maximum.
-    pub fn max_room(&self) -> u64 {
-        self.features.room.max_room()
-    }
-
-    /// Starts all nodes that `bytes` of further values like `key` need, without waiting for them.
-    pub fn expect_bytes(&self, key: &[u8], bytes: u64) {
-        self.features.room.expect_bytes(key, bytes);
-    }
-
-    /// Like [`Self::expect_bytes`], and waits for as long as those nodes keep arriving.
-    pub async fn until_grown_for(&self, key: &[u8], bytes: u64) {
-        self.features.room.until_grown_for(key, bytes).await;
-    }
-
-    /// Returns whether further nodes may start on further hosts, and so allow a wider code.
-    pub fn may_gain_hosts(&self) -> bool {
-        self.features.room.may_gain_hosts()
+    /// Returns the capacity of the pool, and the share of it that pins take.
+    pub fn room(&self) -> &Room {
+        &self.features.room
     }
 
     /// Wakes nodes if none is awake, waits as long as a write would, and returns whether one is awake.
     pub async fn wake_first_nodes(&self) -> bool {
         self.objects.wake_first_nodes().await
-    }
-
-    /// Returns how much must stay on the nodes, and how much may. Also updates the limit on writes.
-    pub fn kept(&self) -> KeptReport {
-        self.features.room.kept()
-    }
-
-    /// Replaces the set of pinned keys.
-    pub fn set_pinned(&self, pinned: Pinned) {
-        self.features.room.set_pinned(pinned);
-    }
-
-    /// Returns the version of the list of pins, if there is one. Does not count as a use of the cache.
-    pub fn pins_version(&self) -> Option<Version> {
-        self.features.room.pins_version()
     }
 
     /// Returns whether the pages of `key` in `database` are pinned.

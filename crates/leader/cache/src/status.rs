@@ -70,7 +70,7 @@ impl Cache {
         let (origins, collections) = self.features.read_through.report();
         let mut kept_size = self.features.room.kept_size();
         self.features.write_back.add_kept_size(&mut kept_size);
-        let kept = self.kept();
+        let kept = self.room().kept();
         let nodes = self.features.nodes.availability().status();
         let awake = || {
             nodes

@@ -64,7 +64,7 @@ impl<'a> ParkingSweep<'a> {
             }
         } else if is_on_nodes
             && objects.settings().log.is_some()
-            && tiering.may_back_up(object)
+            && objects.catalog().may_back_up(object)
             && object.size() <= self.options.store_limits.bytes
         {
             let is_urgent = self.is_pool_deleted && tiering.awaits_backup(object);

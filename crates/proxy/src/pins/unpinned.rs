@@ -116,11 +116,11 @@ impl PinKeeper {
         progress.update(content.cached_bytes(), bytes);
         content.check_quota()?;
         // Until a node is known, nothing seems to fit.
-        if self.cache.max_room() == 0 {
+        if self.cache.room().max_room() == 0 {
             self.until_nodes_start().await?;
         }
-        let kept = self.cache.kept().used_bytes;
-        let evictable = self.cache.max_room().saturating_sub(kept);
+        let kept = self.cache.room().kept().used_bytes;
+        let evictable = self.cache.room().max_room().saturating_sub(kept);
         let cost = self.cache.room_cost(false);
         let free = evictable + content.pinned_room(&cost);
         let room = content.room(&cost);

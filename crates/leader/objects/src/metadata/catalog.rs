@@ -142,7 +142,7 @@ impl Catalog {
     }
 
     /// Returns whether `object` has bytes that the backing store can keep: it is a value or a page.
-    pub(crate) fn may_back_up(&self, object: &Object) -> bool {
+    pub fn may_back_up(&self, object: &Object) -> bool {
         object.is_page() || object.is_from_client() && !self.is_flushed(object)
     }
 

@@ -37,11 +37,6 @@ impl Takeover {
         }
     }
 
-    /// Inserts recovered objects into the catalog. Returns how many of them are missing chunks.
-    pub fn adopt(&self, recovered: Vec<RecoveredObject<MemberId>>) -> usize {
-        self.holders.adopt(recovered)
-    }
-
     /// Marks all chunks on `member` as lost.
     pub fn lose_member(&self, member: MemberId) {
         self.holders.lose_member(member);
@@ -55,52 +50,51 @@ impl Takeover {
     ) {
         obsolete
             .iter()
-            .for_each(|value| self.holders.delete_obsolete(value));
+            .for_each(|value| self.delete_obsolete(value));
         for (member, chunk) in orphans {
             self.holders.metadata.tombstones.add_orphan(chunk, member);
             self.holders.reclaimer.push(GcTask::Free(chunk, member));
         }
     }
-}
 
-impl ChunkHolders {
     /// Inserts recovered objects into the catalog. Returns how many of them are missing chunks.
-    fn adopt(&self, recovered: Vec<RecoveredObject<MemberId>>) -> usize {
+    pub fn adopt(&self, recovered: Vec<RecoveredObject<MemberId>>) -> usize {
+        let metadata = &self.holders.metadata;
         let mut degraded = 0;
-        let members = self.members.all().into_iter();
+        let members = self.holders.members.all().into_iter();
         let members: BTreeMap<_, _> = members.map(|member| (member.id, member)).collect();
-        let mut holders = Vec::new();
-        self.metadata.catalog.reserve(recovered.len());
-        let internal = RecoveredInternal::resume(&self.metadata, &recovered);
+        let mut placed = Vec::new();
+        metadata.catalog.reserve(recovered.len());
+        let internal = RecoveredInternal::resume(metadata, &recovered);
         for recovered in recovered {
-            let role = self.metadata.classify(&recovered.key).role;
+            let role = metadata.classify(&recovered.key).role;
             if !internal.is_needed(&recovered, role) {
                 self.delete_obsolete(&recovered);
                 continue;
             }
             let content = internal.content_of(&recovered);
-            let object = Object::from_recovered(recovered, role, self.reclaimer.clone())
+            let object = Object::from_recovered(recovered, role, self.holders.reclaimer.clone())
                 .with_content(content);
             object.claim_extents();
-            holders.clear();
-            object.each_holder(|index, id| holders.extend(members.get(&id).map(|it| (index, it))));
-            for (index, member) in &holders {
+            placed.clear();
+            object.each_holder(|index, id| placed.extend(members.get(&id).map(|it| (index, it))));
+            for (index, member) in &placed {
                 object.residence.set_class(member.class);
                 member.memory.allocate(object.footprint(*index));
                 member.memory.count_chunk(true);
             }
-            self.metadata.catalog.insert(object.clone());
+            metadata.catalog.insert(object.clone());
             // A member may have started to drain before its chunks were known.
-            for (_, member) in &holders {
-                self.evacuate_if_draining(&object, member);
+            for (_, member) in &placed {
+                self.holders.evacuate_if_draining(&object, member);
             }
             degraded += usize::from(object.is_degraded());
-            if object.is_degraded() || self.has_reduced_parity(&object) {
-                self.reclaimer.repair(object);
+            if object.is_degraded() || self.holders.has_reduced_parity(&object) {
+                self.holders.reclaimer.repair(object);
             }
         }
-        for flush in self.metadata.catalog.flushes() {
-            if let Some(marker) = self.metadata.catalog.peek(&flush.marker_key()) {
+        for flush in metadata.catalog.flushes() {
+            if let Some(marker) = metadata.catalog.peek(&flush.marker_key()) {
                 flush.marker.get_or_init(|| marker);
             }
         }
@@ -111,12 +105,13 @@ impl ChunkHolders {
     fn delete_obsolete(&self, other: &RecoveredObject<MemberId>) {
         let (write, data) = (other.write, other.geometry.code().data());
         if !fail_point("leftovers_get_tombstones") {
-            self.deletes
+            self.holders
+                .deletes
                 .add_tombstone(&other.key, write, data, other.held_by());
         }
         for (index, member) in other.held_by() {
             let chunk = ChunkId { write, index };
-            self.reclaimer.push(GcTask::Free(chunk, member));
+            self.holders.reclaimer.push(GcTask::Free(chunk, member));
         }
     }
 }

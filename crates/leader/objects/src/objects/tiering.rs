@@ -25,11 +25,6 @@ pub struct Tiering {
 }
 
 impl Tiering {
-    /// Returns whether `object` has bytes that the backing store can keep: it is a value or a page.
-    pub fn may_back_up(&self, object: &Object) -> bool {
-        self.metadata.catalog.may_back_up(object)
-    }
-
     /// Returns how long an object's backup is overdue, or `None` if no backup is due.
     pub fn backup_lag(&self, object: &Object) -> Option<Duration> {
         self.metadata.backup_lag(object)

@@ -144,7 +144,7 @@ impl RedisObserver {
             memory_limit: usage.memory_limit,
             used_bytes: usage.used_bytes,
             capacity_bytes: usage.capacity_bytes,
-            max_content_bytes: self.cache.max_room(),
+            max_content_bytes: self.cache.room().max_room(),
             resident_bytes: memory::resident_bytes(),
             nodes: usage
                 .nodes

@@ -49,6 +49,7 @@ impl Content<'_> {
                 .sum();
             // A page that waits too long for room is dropped, and the origin has to send it again.
             self.cache
+                .room()
                 .until_grown_for(first.name.text().as_bytes(), bytes)
                 .await;
         }
