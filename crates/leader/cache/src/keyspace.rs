@@ -198,10 +198,9 @@ impl Keyspace {
         let info = |found: ObjectRef| ValueInfo {
             size: found.size(),
             attribute_bytes: found
-                .0
                 .attributes()
                 .map_or(0, |it| it.as_bytes().len() as u64),
-            expires_at: found.0.expiration().at_ms(),
+            expires_at: found.expiration().at_ms(),
         };
         let key = self.keys.encode(key);
         self.objects.wait_for_atomic_change(&key).await;
@@ -288,7 +287,7 @@ impl Keyspace {
 
     /// Returns `range` of a small value if it is in the hot cache, and counts the bytes as sent.
     pub fn cached_bytes(&self, found: &ObjectRef, range: Range<u64>) -> Option<Bytes> {
-        match found.0.origin_record() {
+        match found.origin_record() {
             None => self.objects.cached_bytes(found, range),
             Some(record) => self.features.read_through.cached_bytes(record, range),
         }
@@ -296,7 +295,7 @@ impl Keyspace {
 
     /// Returns `false` if a read of `range` is a miss, because it needs bytes from an origin.
     pub fn is_hit(&self, found: &ObjectRef, range: &Range<u64>) -> bool {
-        let record = found.0.origin_record();
+        let record = found.origin_record();
         record.is_none_or(|it| self.features.read_through.is_hit(it, range))
     }
 
@@ -352,7 +351,7 @@ impl Keyspace {
 
     /// Returns a handle that stores values with the attributes of `found`.
     pub fn with_attributes_of(&self, found: &ObjectRef) -> Self {
-        self.with_attributes(found.0.attributes().cloned())
+        self.with_attributes(found.attributes().cloned())
     }
 
     /// Returns a handle that stores values with `attributes`.
@@ -490,7 +489,7 @@ impl Keyspace {
 
     /// Returns whether `found` is the value that a front uploaded under `reference`.
     pub fn matches_reference(&self, found: &ObjectRef, reference: &[u8]) -> bool {
-        WriteReference::parse(reference).map(|it| it.write) == Some(found.0.write())
+        WriteReference::parse(reference).map(|it| it.write) == Some(found.write())
     }
 
     /// Returns an empty set of resources for a new connection.

@@ -294,7 +294,7 @@ async fn send_chunks(
     found: &ObjectRef,
     targets: &[(usize, MemberId)],
 ) -> Result<Vec<usize>, Error> {
-    let size = found.0.stored_size();
+    let size = found.stored_size();
     let in_leader = rebuild(
         &cache.objects,
         found,

@@ -103,7 +103,7 @@ async fn scrub(cache: &Maintenance, object: &Weak<Object>, bytes_per_second: u64
             // If the object was removed in the meantime, its members may have freed the chunk.
             if let Some(incident) = incident
                 && let Some(found) = object.upgrade().map(ObjectRef)
-                && !found.0.is_dead()
+                && !found.is_dead()
                 && found.holder(index) == Some(member.id)
             {
                 warn!(%chunk, unit, member = %member.id, ?finding, "scrub found a bad chunk; queuing it for repair");

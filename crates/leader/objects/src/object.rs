@@ -33,7 +33,7 @@ use std::{
     collections::BTreeSet,
     fmt,
     hash::{Hash, Hasher},
-    ops::Range,
+    ops::{Deref, Range},
     sync::{
         Arc, Weak,
         atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed},
@@ -454,6 +454,14 @@ impl ObjectRef {
     /// Returns the length of the value in bytes.
     pub fn size(&self) -> u64 {
         self.0.size()
+    }
+}
+
+impl Deref for ObjectRef {
+    type Target = Object;
+
+    fn deref(&self) -> &Object {
+        &self.0
     }
 }
 

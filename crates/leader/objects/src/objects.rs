@@ -556,7 +556,6 @@ impl Objects {
         // The head of a written object stays beyond its time to live, which only its origin can renew.
         let is_valid = |found: &ObjectRef| {
             found
-                .0
                 .valid_until()
                 .is_none_or(|at| at > self.shared.metadata.now_ms())
         };

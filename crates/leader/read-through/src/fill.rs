@@ -71,7 +71,7 @@ pub(crate) fn is_usable(cache: &ReadThrough, record: &Arc<OriginRecord>) -> bool
 /// Returns the value of `key` if it may be served, with its record if it is an origin's object.
 fn usable(cache: &ReadThrough, key: &[u8]) -> Option<(ObjectRef, Option<Arc<OriginRecord>>)> {
     let found = cache.objects.find(key)?;
-    let record = found.0.origin_record().cloned();
+    let record = found.origin_record().cloned();
     record
         .as_ref()
         .is_none_or(|record| is_usable(cache, record))
@@ -235,7 +235,7 @@ impl Fills {
         if usable(&cache, key).is_some() {
             return None;
         }
-        let overdue = cache.objects.peek(key).map(|head| head.0.value_version());
+        let overdue = cache.objects.peek(key).map(|head| head.value_version());
         let lookup = Lookup {
             cache: &cache,
 

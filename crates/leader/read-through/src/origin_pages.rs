@@ -255,7 +255,7 @@ impl ReadThrough {
     /// Like [`Self::find_at`], but ignores a parked page.
     pub fn find_on_nodes(&self, origin: &OriginRecord, offset: u64) -> Option<StoredExtent> {
         self.find_at(origin, offset)
-            .filter(|stored| !stored.extent.0.residence.is_parked())
+            .filter(|stored| !stored.extent.residence.is_parked())
     }
 
     /// Finds a page for another process. What that process cannot fetch, the leader relays.
@@ -270,7 +270,7 @@ impl ReadThrough {
         let page_end = layout.page(index).end;
         let stored = find_stored(self, record, index);
         match stored.filter(|_| intent != Intent::Bypass) {
-            Some(page) if page.0.residence.is_parked() => return RemotePage::Relayed(page_end),
+            Some(page) if page.residence.is_parked() => return RemotePage::Relayed(page_end),
             Some(page) => return RemotePage::Stored(page),
             None if intent == Intent::Peek => return RemotePage::Busy,
             // It is in written extents, and the reader is too old to ask for those.

@@ -35,7 +35,7 @@ impl ReadThrough {
         found: Option<ObjectRef>,
         offsets: Offsets,
     ) -> Result<Option<ObjectRef>, Error> {
-        let record = match found.as_ref().map(|found| found.0.origin_record()) {
+        let record = match found.as_ref().map(|found| found.origin_record()) {
             // An ordinary value.
             Some(None) => return Ok(found),
             record => record
@@ -127,7 +127,7 @@ impl ReadThrough {
         range: Range<u64>,
     ) -> Result<Option<ObjectReader>, ReadError> {
         let length = range.end - range.start;
-        let chunks = match found.0.origin_record() {
+        let chunks = match found.origin_record() {
             Some(record) => {
                 self.count_read(record, &range);
                 if let Some(page) = self.only_page(record)
@@ -209,7 +209,7 @@ impl ReadThrough {
     ///
     /// [`Error::Unreachable`] if that takes too long, [`Error::OutOfMemory`] if it does not fit.
     pub async fn on_nodes(&self, found: ObjectRef) -> Result<Option<ObjectRef>, Error> {
-        let Some(record) = found.0.origin_record().cloned() else {
+        let Some(record) = found.origin_record().cloned() else {
             return self.shared.parking.restore(found).await;
         };
         if found.size() == 0 {
@@ -252,7 +252,7 @@ impl ReadThrough {
         if let Some(counters) = self.shared.collections.of(key) {
             counters.add_hits(count, bytes);
         }
-        if let Some(origin) = found.as_ref().and_then(|it| it.0.origin_record()) {
+        if let Some(origin) = found.as_ref().and_then(|it| it.origin_record()) {
             self.shared.metrics.add_hits(count, bytes);
             let range = range.start..range.end.min(origin.record.size);
             for index in origin.record.pages_of(&range).take(MAX_REPORTED_PAGES) {

@@ -203,7 +203,7 @@ pub(crate) async fn revalidate(cache: &ReadThrough, key: &Bytes) -> Result<(), P
         .sources
         .of(key)
         .and_then(|_| cache.objects.peek(key));
-    let Some(version) = found.map(|it| it.0.value_version()) else {
+    let Some(version) = found.map(|it| it.value_version()) else {
         return Ok(());
     };
     // Without a validator, only another download can show every change.
@@ -226,7 +226,7 @@ pub(crate) async fn expire(cache: &ReadThrough, key: &Bytes, version: Version) {
     if let Some(ObjectRef(head)) = cache
         .objects
         .peek(key)
-        .filter(|it| it.0.value_version() == version)
+        .filter(|it| it.value_version() == version)
     {
         held.objects.remove(&head, Change::Expired, "expired");
     }
@@ -235,7 +235,7 @@ pub(crate) async fn expire(cache: &ReadThrough, key: &Bytes, version: Version) {
 impl ReadThrough {
     /// Returns how long reads of `found` would start no check, or `None` if it has no origin.
     pub fn until_due(&self, found: &ObjectRef) -> Option<Duration> {
-        let record = found.0.origin_record()?;
+        let record = found.origin_record()?;
         let (source, _) = self.shared.sources.of(&record.key)?;
         let freshness = Some(Freshness::of(&source)).filter(|it| it.max_age != Duration::MAX)?;
         let confirmed_at = record.confirmed_at();

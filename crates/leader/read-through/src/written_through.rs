@@ -29,7 +29,7 @@ impl ReadThrough {
         let held = self.with(caller.lock(slice::from_ref(&key)).await);
         // A later write retires this record or expires its head.
         let head = self.objects.peek(&key);
-        let Some(found) = head.and_then(|head| head.0.origin_record().cloned()) else {
+        let Some(found) = head.and_then(|head| head.origin_record().cloned()) else {
             return Ok(());
         };
         let attributes = found.attributes();

@@ -133,7 +133,7 @@ impl Merger<'_> {
                 key: key.clone(),
                 size: entry.key.size,
                 version: entry.key.version,
-                attributes: it.0.attributes().and_then(|it| it.summary()),
+                attributes: it.attributes().and_then(|it| it.summary()),
             });
             if listed.is_none() && !entry.is_absent() {
                 return Err(PageError::Interrupted(VANISHED.into()));

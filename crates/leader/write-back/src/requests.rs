@@ -179,7 +179,7 @@ impl WriteBack {
         let held = self.with(caller.lock(&locked).await);
         let find = |source: &ValueVersion| {
             let found = self.peek_written(&keys.encode(&source.key));
-            found.filter(|it| it.0.value_version() == source.version)
+            found.filter(|it| it.value_version() == source.version)
         };
         let record = locked.get(1).map(|it| self.objects.peek(it));
         let found: Option<Vec<_>> = sources.iter().map(find).chain(record).collect();
@@ -250,7 +250,7 @@ impl WriteBack {
             let current = self
                 .resolve(&held.objects, key, None, Offsets::NONE)
                 .await?;
-            let version = current.map(|it| it.0.value_version());
+            let version = current.map(|it| it.value_version());
             if !options.condition_holds(version.is_some())
                 || options.replaces.is_some_and(|it| Some(it) != version)
             {

@@ -176,7 +176,7 @@ mod tests {
         let oldest = one.cache.read_leases().grant(&found).unwrap();
         connection.lease_read(&found).unwrap();
         let newest = one.cache.read_leases().grant(&found).unwrap();
-        let write = found.0.write();
+        let write = found.write();
         for left in [&[oldest, newest][..], &[newest], &[], &[]] {
             connection.release_one_of(write);
             assert_eq!(one.cache.read_leases().of_write(write), left);

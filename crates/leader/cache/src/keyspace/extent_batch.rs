@@ -36,7 +36,7 @@ impl Keyspace {
         limit: usize,
         direct: bool,
     ) -> Option<ExtentBatch> {
-        let stored = match found.0.layout() {
+        let stored = match found.layout() {
             Layout::Paged(record) => return Some(self.page_batch(record, range, limit, direct)),
             // It was merged or restored during the read.
             Layout::Whole => vec![self.stored_extent(0..found.size(), 0, found, direct)],

@@ -51,7 +51,7 @@ impl Keyspace {
         request: LeaseRequest,
         found: &ObjectRef,
     ) -> Option<Grant> {
-        let key = found.0.key();
+        let key = found.key();
         if self.objects.age(&found.0) < MIN_AGE {
             return None;
         }
@@ -62,7 +62,7 @@ impl Keyspace {
             self.objects.is_locked(key) && !fail_point("no_key_lease_during_a_change");
         // No lease ends when an entry is flushed.
         let is_written_back =
-            found.0.is_internal() || self.features.write_back.unflushed(key).is_some();
+            found.is_internal() || self.features.write_back.unflushed(key).is_some();
         if is_changing || is_written_back || !Arc::ptr_eq(&self.objects.peek(key)?.0, &found.0) {
             return None;
         }
@@ -70,7 +70,7 @@ impl Keyspace {
         let half_ttl =
             |at: u64| Duration::from_millis(at.saturating_sub(self.objects.now_ms()) / 2);
         let limits = [
-            found.0.valid_until().map(half_ttl),
+            found.valid_until().map(half_ttl),
             self.features.read_through.until_due(found),
         ];
         let valid = limits.into_iter().flatten().fold(KEY_LEASE_TIME, Ord::min);

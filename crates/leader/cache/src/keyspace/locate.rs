@@ -44,7 +44,7 @@ impl<'a> Readable<'a> {
         value: &'a ObjectRef,
         only_page: impl FnOnce(&OriginRecord) -> Option<ObjectRef>,
     ) -> Self {
-        let record = value.0.origin_record().map(|record| &**record);
+        let record = value.origin_record().map(|record| &**record);
         Self {
             value,
             record,
@@ -65,7 +65,7 @@ impl<'a> Readable<'a> {
     /// Returns whether a read of all bytes is one exchange with the nodes.
     pub(super) fn is_one_stripe(&self) -> bool {
         let holder = self.holder();
-        matches!(holder.0.layout(), Layout::Whole)
+        matches!(holder.layout(), Layout::Whole)
             && holder.geometry().stripes() <= 1
             && holder.size() == self.value.size()
     }
@@ -121,7 +121,7 @@ impl Keyspace {
                 .await?;
         }
         let is_hit = self.count_lookup(key, found.as_ref(), offsets);
-        let record = found.as_ref().and_then(|found| found.0.origin_record());
+        let record = found.as_ref().and_then(|found| found.origin_record());
         let page = record.and_then(|record| self.features.read_through.only_page(record));
         if wanted.is_none()
             && page.is_none()
@@ -136,7 +136,7 @@ impl Keyspace {
         // A single-stripe value needs no lease: if it is replaced, the client simply reads again.
         let readable = Readable::new(&found, |_| page);
         let leased = readable.holder();
-        let needs_lease = leased.geometry().stripes() > 1 || leased.0.is_head();
+        let needs_lease = leased.geometry().stripes() > 1 || leased.is_head();
         let lease = needs_lease.then(|| owned.lease_read(leased)).flatten();
         let grant = request.and_then(|it| self.grant_key_lease(it, &found));
         let mut location = self.location(&readable, lease, direct);
@@ -158,7 +158,7 @@ impl Keyspace {
     ) -> bool {
         let read_through = &self.features.read_through;
         let range = offsets.range(found.map_or(0, ObjectRef::size));
-        if let Some(record) = found.and_then(|found| found.0.origin_record()) {
+        if let Some(record) = found.and_then(|found| found.origin_record()) {
             return range.is_empty() || read_through.count_read(record, &range);
         }
         if offsets != Offsets::NONE && !Database::of(key).is_hidden() {
@@ -187,7 +187,7 @@ impl Keyspace {
         let (object, length) = (&found.0, range.end - range.start);
         let readable = self.readable(found);
         let leased = readable.holder();
-        let is_paged = match leased.0.layout() {
+        let is_paged = match leased.layout() {
             Layout::Whole => false,
             Layout::Listed(list) if !list.is_composed() => return None,
             _ => true,
@@ -196,7 +196,7 @@ impl Keyspace {
             // The front could not name a hidden database in its requests.
             self.front_reads_pages && length > MAX_INLINE_BYTES && !self.database().is_hidden()
         } else {
-            leased.0.chunks_left() >= leased.0.code().data()
+            leased.chunks_left() >= leased.code().data()
         };
         let lease = is_readable.then(|| owned.lease_read(leased))??;
         if let Some(record) = readable.record {
@@ -234,17 +234,17 @@ impl Keyspace {
     ) -> Location {
         let found = readable.value;
         let holder = readable.holder();
-        let is_parked = holder.0.residence.is_parked();
+        let is_parked = holder.residence.is_parked();
         let origin = readable.record.map(|origin| &origin.record);
         let record = match origin {
             Some(record) if readable.page.is_none() || is_parked => Some(record.clone()),
-            _ => (is_parked || found.0.extents().is_some()).then(|| parked_record(&found.0)),
+            _ => (is_parked || found.extents().is_some()).then(|| parked_record(&found.0)),
         };
         let (code, members) = match &record {
             Some(_) => ((1, 0), vec![None]),
             None => {
-                let code = holder.0.code();
-                ((code.data() as u8, code.parity() as u8), holder.0.members())
+                let code = holder.code();
+                ((code.data() as u8, code.parity() as u8), holder.members())
             }
         };
         let routes = if direct {
@@ -256,22 +256,22 @@ impl Keyspace {
         } else {
             Vec::new()
         };
-        let expires_at = found.0.valid_until();
+        let expires_at = found.valid_until();
         let implied = || {
-            let record = origin.filter(|_| self.features.policies.keys.has_origin(found.0.key()));
+            let record = origin.filter(|_| self.features.policies.keys.has_origin(found.key()));
             record.map(implied_attributes)
         };
         // A head's own attributes are those of its label.
         let attributes = match readable.record {
             Some(origin) => origin.attributes(),
             // Those of a page only name its file for the leader.
-            None if found.0.is_page() => None,
-            None => found.0.attributes().cloned(),
+            None if found.is_page() => None,
+            None => found.attributes().cloned(),
         };
         let attributes = attributes.or_else(implied);
         let located = Located {
             write: holder.write(),
-            version: found.0.value_version(),
+            version: found.value_version(),
             size: found.size(),
             data: code.0,
             parity: code.1,

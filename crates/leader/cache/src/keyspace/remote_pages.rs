@@ -213,7 +213,7 @@ impl Keyspace {
         let found = self.find_version(&key, &request.record, Some(request.write));
         let found = found.ok_or(PageError::Changed)?;
         check(found.size())?;
-        if matches!(found.0.layout(), Layout::Parked) {
+        if matches!(found.layout(), Layout::Parked) {
             return self.features.read_through.read_parked(&found, range).await;
         }
         match self.read(&found, range).await {
@@ -242,8 +242,7 @@ impl Keyspace {
         record: &Record,
         write: Option<WriteId>,
     ) -> Option<ObjectRef> {
-        let is_wanted =
-            |it: &ObjectRef| value_key(&it.0) == key && it.0.value_version() == record.id;
+        let is_wanted = |it: &ObjectRef| value_key(&it.0) == key && it.value_version() == record.id;
         let leased = || self.objects.read_leases().leased(write?).filter(is_wanted);
         let current = self
             .features

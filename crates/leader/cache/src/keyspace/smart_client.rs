@@ -145,7 +145,7 @@ impl Keyspace {
     pub async fn delete_version(&self, key: &Bytes, version: Version) -> Result<bool, Error> {
         let held = self.hold(std::slice::from_ref(key)).await;
         let stored = self.keys.encode(key);
-        if self.objects.peek(&stored).map(|it| it.0.value_version()) == Some(version) {
+        if self.objects.peek(&stored).map(|it| it.value_version()) == Some(version) {
             return held.delete(key).await;
         }
         self.objects.until_logged(&stored).await?;

@@ -34,7 +34,7 @@ impl Keyspace {
         let found = self
             .resolve(key, self.objects.find(key), Offsets::NONE)
             .await?;
-        let Some(record) = found.as_ref().and_then(|found| found.0.origin_record()) else {
+        let Some(record) = found.as_ref().and_then(|found| found.origin_record()) else {
             return Ok(None);
         };
         Ok(Some(self.features.read_through.warm_ranges(record, ranges)))

@@ -46,7 +46,7 @@ impl ReadLeases {
             until: clock::now() + READ_LEASE_TIME,
         };
         self.active.insert(number, lease);
-        let write = found.0.write();
+        let write = found.write();
         self.by_write.entry(write).or_default().push(number);
         Some(number)
     }
@@ -56,7 +56,7 @@ impl ReadLeases {
         let Some((_, ended)) = self.active.remove(&lease) else {
             return;
         };
-        let write = ended.found.0.write();
+        let write = ended.found.write();
         let is_last = |_: &WriteId, leases: &mut Vec<u64>| {
             leases.retain(|it| *it != lease);
             leases.is_empty()
@@ -97,7 +97,7 @@ impl ReadLeases {
 
     /// Revokes the leases on deleted objects to free memory, and returns whether there were any.
     pub(crate) fn revoke_deleted(&self) -> bool {
-        self.release_if(|lease| lease.found.0.is_dead())
+        self.release_if(|lease| lease.found.is_dead())
     }
 
     /// Releases expired leases.

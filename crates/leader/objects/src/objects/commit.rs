@@ -291,7 +291,7 @@ impl Commits {
         let at_ms = match (options.expiry, current) {
             (Expiry::At(at), _) => Some(at),
             (Expiry::After(ttl_ms), _) => Some(self.metadata.now_ms().saturating_add(ttl_ms)),
-            (Expiry::Keep, Some(found)) => found.0.expiration().at_ms(),
+            (Expiry::Keep, Some(found)) => found.expiration().at_ms(),
             (Expiry::Never | Expiry::Keep, _) => self.metadata.default_expiry(key),
         };
         CommitRecord {

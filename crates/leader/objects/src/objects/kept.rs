@@ -198,7 +198,7 @@ impl Room {
     /// Returns the version of the list of pins, if there is one. Does not count as a use of the cache.
     pub fn pins_version(&self) -> Option<Version> {
         let key = Database::UPLOADS.encode(PINS_KEY.as_bytes());
-        Some(self.metadata.peek(&key)?.0.version())
+        Some(self.metadata.peek(&key)?.version())
     }
 
     /// Returns the size of the objects that are never evicted, without the extents that journals list.

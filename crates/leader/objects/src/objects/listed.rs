@@ -38,14 +38,14 @@ impl Objects {
     pub async fn merge_extents(&self, key: &Bytes) -> Result<Option<ObjectRef>, Error> {
         let held = self.lock(slice::from_ref(key)).await;
         let found = self.shared.metadata.peek(key);
-        let Some(ObjectRef(head)) = found.as_ref().filter(|it| it.0.extents().is_some()) else {
+        let Some(ObjectRef(head)) = found.as_ref().filter(|it| it.extents().is_some()) else {
             return Ok(found);
         };
         let Ok(reader) = ValueReader::new(self, head, 0..head.size()) else {
             drop(held);
             self.shared.holders.drop_incomplete(head);
             let found = self.shared.metadata.peek(key);
-            return Ok(found.filter(|it| it.0.extents().is_none()));
+            return Ok(found.filter(|it| it.extents().is_none()));
         };
         let upload = held.upload(key, head.size(), false, reader.into_source());
         held.commit_in_place(upload.await?, head).await?;

@@ -120,7 +120,7 @@ impl Objects {
         let (have, need) = match reader.next().await {
             Ok(first) => {
                 return Ok(Some(ObjectReader {
-                    tier: Tier::Nodes(reader, found.0.write()),
+                    tier: Tier::Nodes(reader, found.write()),
                     length,
                     first,
                     metrics: self.shared.metrics.clone(),
@@ -129,17 +129,17 @@ impl Objects {
             Err(Error::Lost { have, need }) => (have, need),
             Err(error) => return Err(error.into()),
         };
-        if found.0.is_dead() {
+        if found.is_dead() {
             let text = "the value was replaced repeatedly during the read";
             return Err(ReadError::Replaced(Error::Unreachable(text.into())));
         }
         // The object has enough chunks, so they moved during the read. If an extent is lost, the next
         // attempt finds it missing.
-        if found.0.chunks_left() >= need || found.0.extents().is_some() {
+        if found.chunks_left() >= need || found.extents().is_some() {
             let text = "the value's chunks moved repeatedly during the read";
             return Err(ReadError::Transient(Error::Unreachable(text.into())));
         }
-        if !found.0.residence.is_backed_up() && !is_expendable(&self.shared.metadata, &found.0) {
+        if !found.residence.is_backed_up() && !is_expendable(&self.shared.metadata, &found.0) {
             warn!(object = ?found.0, have, need, "read failed: the value is lost");
             self.shared.metrics.traffic.read_lost();
         }

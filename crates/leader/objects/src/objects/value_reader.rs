@@ -138,7 +138,7 @@ impl ListReader {
         let extents = cache.stored_extents(head, range.clone(), usize::MAX)?;
         let mut ends = HashMap::default();
         for it in &extents {
-            let end: &mut u64 = ends.entry(it.extent.0.write()).or_default();
+            let end: &mut u64 = ends.entry(it.extent.write()).or_default();
             *end = (*end).max(it.skip + (it.range.end - it.range.start));
         }
         Ok(Self {

@@ -111,7 +111,7 @@ impl Objects {
         // A head and the value that it was copied to share a version. The empty head must not replace
         // that value.
         let current = self.shared.metadata.peek(object.key());
-        if object.is_head() && !current.is_some_and(|it| it.0.is_head()) {
+        if object.is_head() && !current.is_some_and(|it| it.is_head()) {
             return Ok(false);
         }
         let options = WriteOptions {
