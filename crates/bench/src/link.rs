@@ -83,8 +83,8 @@ pub struct Link {
     connection: Option<Connection>,
     /// For each request of the current exchange, whether its outcome has been reported.
     is_reported: Vec<bool>,
-    /// Number of consecutive batches in which no request succeeded.
-    failures: u32,
+    /// The backoff after consecutive batches in which no request succeeded.
+    backoff: Backoff,
 }
 
 #[derive(Debug)]
@@ -128,7 +128,7 @@ impl Link {
             shared,
             connection: None,
             is_reported: Vec::new(),
-            failures: 0,
+            backoff: BACKOFF,
         };
         let opened = time::timeout(link.shared.timeout, Connection::open(&link.shared)).await;
         link.connection = Some(opened.map_err(|_| Failure::TimedOut)??);
@@ -151,10 +151,9 @@ impl Link {
         })
         .await;
         if succeeded {
-            self.failures = 0;
+            self.backoff.reset();
         } else {
-            time::sleep(BACKOFF.wait(self.failures)).await;
-            self.failures = self.failures.saturating_add(1);
+            self.backoff.sleep().await;
         }
     }
 

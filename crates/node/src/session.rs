@@ -184,7 +184,7 @@ impl Session {
             .failures
             .saturating_sub(QUICK_RETRIES)
             .max(dialling.failures.min(1));
-        dialling.due = now + BACKOFF.jittered(doublings, random as u32);
+        dialling.due = now + BACKOFF.after(doublings).next_jittered(random as u32);
         dialling.failures = dialling.failures.saturating_add(1);
         if let Some(other) = &mut dialling.other {
             std::mem::swap(&mut dialling.wake, other);
@@ -242,7 +242,7 @@ impl Session {
         self.dialling = Some(Dialling {
             wake,
             other: None,
-            due: now + BACKOFF.jittered(failures, random as u32),
+            due: now + BACKOFF.after(failures).next_jittered(random as u32),
             until: now + GIVE_UP_AFTER,
             failures: failures.saturating_add(1),
         });

@@ -382,7 +382,8 @@ impl Config {
         let bucket = self.tiers.bucket()?.filter(|_| self.tiers.store.is_some());
         Ok(async move {
             let Some(bucket) = bucket else { return };
-            for failures in 0.. {
+            let mut backoff = STORE_PROBE;
+            loop {
                 let listed = time::timeout(STORE_PROBE.longest(), bucket.list("probe")).await;
                 let error = match listed {
                     Ok(Ok(_)) => return,
@@ -393,7 +394,7 @@ impl Config {
                     event = "store_unreachable",
                     error, "not ready: cannot reach the backing store"
                 );
-                time::sleep(STORE_PROBE.wait(failures)).await;
+                backoff.sleep().await;
             }
         })
     }

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use infinicache_cache::{BackgroundTasks, Policies};
 use infinicache_host::{backoff::Backoff, clock};
 use infinicache_origin::{Origin, OriginError, OriginOptions};
-use tokio::{sync::oneshot, time};
+use tokio::sync::oneshot;
 use tracing::{info, warn};
 
 use crate::config::{Config, Predecessor};
@@ -55,7 +55,8 @@ impl OriginCheck {
     async fn repeat(self, has_result: oneshot::Sender<()>) {
         let mut has_result = Some(has_result);
         let mut logged = None;
-        for failures in 0.. {
+        let mut backoff = RETRY;
+        loop {
             let Err(error) = self.origin.check(&self.options).await else {
                 if logged.is_some() {
                     info!(
@@ -71,7 +72,7 @@ impl OriginCheck {
                 logged = Some(error);
             }
             drop(has_result.take());
-            time::sleep(RETRY.wait(failures)).await;
+            backoff.sleep().await;
             if !self.is_configured() {
                 return;
             }

@@ -87,7 +87,8 @@ impl PinKeeper {
     /// Follows the list, and returns its requests once they differ from `known`, or a declared pin has
     /// been added again, or the configured sources have changed.
     async fn next_requests(&self, known: Option<&[(String, u64)]>) -> Vec<(String, u64)> {
-        let (mut seen, mut failures) = (None, 0);
+        let mut seen = None;
+        let mut backoff = RETRY;
         let generation = self.preloads.generation();
         loop {
             let version = Some((self.cache.room().pins_version(), self.preloads.generation()));
@@ -107,11 +108,11 @@ impl PinKeeper {
                 }
                 if let Err(error) = added.and(loaded) {
                     self.record_list_failure(&error);
-                    time::sleep(RETRY.wait(failures)).await;
-                    failures += 1;
+                    backoff.sleep().await;
                     continue;
                 }
-                (seen, failures) = (version, 0);
+                seen = version;
+                backoff.reset();
             }
             time::sleep(clock::until_tick(POLL_INTERVAL)).await;
         }
@@ -162,7 +163,7 @@ impl PinKeeper {
 
     /// Runs rounds. Never returns.
     async fn maintain(&self) {
-        let mut failures = 0;
+        let mut backoff = RETRY;
         loop {
             let began = clock::now();
             let uncached_writes = self.cache.uncached_pinned_writes();
@@ -176,12 +177,11 @@ impl PinKeeper {
                 .interval
                 .max((clock::now() - began).min(self.interval) * 4);
             if result.unwrap_or(false) {
-                failures = 0;
+                backoff.reset();
                 clock::within(pause, gap).await;
             } else {
                 // A pin that keeps failing must not delay the repair of the others.
-                clock::within(RETRY.wait(failures).min(pause), gap).await;
-                failures += 1;
+                clock::within(backoff.next_delay().min(pause), gap).await;
             }
         }
     }
@@ -190,7 +190,7 @@ impl PinKeeper {
     async fn until_gap(&self, uncached_writes: u64) {
         let complete = self.cache.room().kept().pinned_bytes;
         loop {
-            time::sleep(RETRY.wait(0)).await;
+            time::sleep(RETRY.first()).await;
             if self.cache.room().kept().pinned_bytes < complete
                 || self.cache.uncached_pinned_writes() > uncached_writes
             {

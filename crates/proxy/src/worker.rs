@@ -81,7 +81,7 @@ impl Worker {
                 let pause = if matches!(error, Error::Refused(_)) {
                     RECONNECT.longest()
                 } else {
-                    RECONNECT.wait(2)
+                    RECONNECT.after(2).delay()
                 };
                 stop.run_until_cancelled(time::sleep(pause)).await;
             }
@@ -91,10 +91,9 @@ impl Worker {
     async fn connect(&self) -> WorkerConnection {
         let leader = self.runner.store.leader();
         let mut seen = leader.latest_version();
-        let mut failures = 0_u32;
+        let mut backoff = RECONNECT;
         loop {
-            time::sleep(RECONNECT.wait(failures)).await;
-            failures = failures.saturating_add(1);
+            backoff.sleep().await;
             if self.is_cache_awake(&mut seen).await
                 && let Ok(Some(connection)) = leader.connect_worker().await
             {

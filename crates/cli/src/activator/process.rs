@@ -5,7 +5,7 @@ use std::{net::SocketAddr, time::Duration};
 use hyper::StatusCode;
 use infinicache_host::backoff::Backoff;
 use rustix::process::Signal;
-use tokio::{process::Child, sync::mpsc, time};
+use tokio::{process::Child, sync::mpsc};
 
 use crate::{http, launcher, port::Port};
 
@@ -57,10 +57,11 @@ pub(super) async fn watch(
 
 /// Waits until `GET /healthz` returns 200.
 async fn healthy(address: SocketAddr) {
-    for failures in 0.. {
+    let mut backoff = BACKOFF;
+    loop {
         match http::get(address, "/healthz", PROBE_TIMEOUT).await {
             Ok((StatusCode::OK, _)) => return,
-            Ok(_) | Err(_) => time::sleep(BACKOFF.wait(failures)).await,
+            Ok(_) | Err(_) => backoff.sleep().await,
         }
     }
 }

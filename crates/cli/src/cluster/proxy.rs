@@ -31,7 +31,8 @@ use crate::{
 };
 
 /// The backoff between restarts.
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
+const BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(100), Duration::from_secs(5)).with_jitter();
 
 /// The uptime after which a proxy counts as started successfully, which resets the backoff.
 const STABLE_UPTIME: Duration = Duration::from_secs(30);
@@ -147,7 +148,7 @@ impl ProxyProcess {
     ///
     /// The proxy keeps running.
     pub(super) async fn keep_running(&mut self, claim: &StoreClaim) -> Result<()> {
-        let mut failures = 0u32;
+        let mut backoff = BACKOFF;
         loop {
             let since = Instant::now();
             if self.child.is_none() {
@@ -159,12 +160,9 @@ impl ProxyProcess {
             }
             self.until_exited().await?;
             if since.elapsed() >= STABLE_UPTIME {
-                failures = 0;
+                backoff.reset();
             }
-            // If the random number generator fails, only the jitter is lost.
-            let random = getrandom::u32().unwrap_or(u32::MAX);
-            time::sleep(BACKOFF.jittered(failures, random)).await;
-            failures = failures.saturating_add(1);
+            backoff.sleep().await;
         }
     }
 

@@ -23,7 +23,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The backoff between attempts to create the claim.
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
+const BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(100), Duration::from_secs(5)).with_jitter();
 
 /// This cache's claim to its backing store. Without a store it is never lost.
 #[derive(Default)]
@@ -56,17 +57,15 @@ impl StoreClaim {
         let Some((store, _)) = &self.store else {
             return pending().await;
         };
-        let mut failures = 0u32;
+        let mut backoff = BACKOFF;
         while self.number.get().is_none() {
             match claim_next(store).await {
                 Ok(Some(number)) => drop(self.number.set(number)),
                 failed => {
-                    if let (Err(error), 0) = (failed, failures) {
+                    if let (Err(error), 0) = (failed, backoff.failures()) {
                         warn!(event = "store_claim_failed", %error, "cannot claim the store; retrying");
                     }
-                    let random = getrandom::u32().unwrap_or(u32::MAX);
-                    time::sleep(BACKOFF.jittered(failures, random)).await;
-                    failures = failures.saturating_add(1);
+                    backoff.sleep().await;
                 }
             }
         }

@@ -10,10 +10,7 @@ use clap::{Args, builder::TypedValueParser};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use infinicache_client::{Error as ClientError, ErrorKind};
 use infinicache_host::backoff::Backoff;
-use tokio::{
-    sync::Semaphore,
-    time::{self, Instant},
-};
+use tokio::{sync::Semaphore, time::Instant};
 
 use crate::{
     exit::{self, ExitReason},
@@ -224,7 +221,8 @@ fn groups<'f, F>(
 ///
 /// The error of the last attempt.
 pub async fn with_retries<T>(attempt: impl AsyncFn() -> Result<T>) -> Result<T> {
-    let (mut deadline, mut failures) = (None, 0);
+    let mut deadline = None;
+    let mut backoff = BACKOFF;
     loop {
         let error = match attempt().await {
             Ok(done) => return Ok(done),
@@ -243,8 +241,7 @@ pub async fn with_retries<T>(attempt: impl AsyncFn() -> Result<T>) -> Result<T> 
         if !is_retryable || Instant::now() >= deadline {
             return Err(error);
         }
-        time::sleep(BACKOFF.wait(failures)).await;
-        failures += 1;
+        backoff.sleep().await;
     }
 }
 

@@ -10,7 +10,6 @@ use infinicache_wire::{
     transfers::{Warming, encode_ranges},
     write_back::Pending,
 };
-use tokio::time;
 
 use super::{handle::Bucket, object_info::ObjectInfo};
 use crate::error::{Error, ErrorKind};
@@ -37,7 +36,8 @@ impl Bucket {
         let mut request = first.clone();
         let mut progress = None;
         let mut progressed_at = clock::now();
-        for polls in 0.. {
+        let mut backoff = POLL;
+        loop {
             let (_, body) = self.gateways.query(&request).await?;
             let reply = s3_direct::decode::<Option<Pending>>(&mut body.into(), usize::MAX)
                 .ok()
@@ -64,7 +64,7 @@ impl Bucket {
                 return Err(Error::new(ErrorKind::TimedOut, text));
             }
             request = first.clone().parameter("before", pending.before);
-            time::sleep(POLL.wait(polls)).await;
+            backoff.sleep().await;
         }
         Ok(())
     }
@@ -77,7 +77,7 @@ impl Bucket {
     /// Fails like a read of the object.
     pub async fn warm(&self, key: &str) -> Result<(), Error> {
         let mut ranges = Vec::from_iter(Some(0..u64::MAX));
-        let mut polls = 0;
+        let mut backoff = POLL;
         // The leader's timeouts bound its fetches.
         let headers = loop {
             let request = self
@@ -86,11 +86,10 @@ impl Bucket {
             let (headers, _) = self.gateways.query(&request).await?;
             match headers.get(WARMING).and_then(parse_warming) {
                 Some(warming) if warming.missing == 0 => return Ok(()),
-                Some(warming) if warming.is_running => time::sleep(POLL.wait(polls)).await,
+                Some(warming) if warming.is_running => backoff.sleep().await,
                 _ => break headers,
             }
             ranges.clear();
-            polls += 1;
         };
         let info = ObjectInfo::parse(key, &headers)
             .ok_or_else(|| Error::invalid_response("headers are missing"))?;

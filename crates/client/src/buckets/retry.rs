@@ -2,19 +2,19 @@
 
 use std::time::{Duration, Instant};
 
-use infinicache_host::{backoff::Backoff, clock, random};
+use infinicache_host::{backoff::Backoff, clock};
 use infinicache_hub::{RateLimitWait, WaitObserver};
-use tokio::time;
 
 use crate::error::{Error, ErrorKind};
 
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
+const BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(20), Duration::from_secs(1)).with_jitter();
 
 /// The failed attempts of one request.
 pub(crate) struct Retry {
     wait: Duration,
     first_failure: Option<Instant>,
-    failures: u32,
+    backoff: Backoff,
     /// True if one of them may have taken effect.
     is_in_doubt: bool,
     /// `None` if the request does not wait for the end of a rate limit.
@@ -27,7 +27,7 @@ impl Retry {
         Self {
             wait,
             first_failure: None,
-            failures: 0,
+            backoff: BACKOFF,
             is_in_doubt: false,
             rate_limit: None,
         }
@@ -60,8 +60,7 @@ impl Retry {
                 error
             });
         }
-        time::sleep(BACKOFF.jittered(self.failures, random::u32().unwrap_or(0))).await;
-        self.failures += 1;
+        self.backoff.sleep().await;
         Ok(())
     }
 }

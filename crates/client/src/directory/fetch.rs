@@ -31,7 +31,8 @@ use crate::{
 /// How often a fetch starts again because its source has changed. The delays add up to about 3 s, which is longer
 /// than a save takes from its first small file to its index.
 const RESTARTS: u32 = 5;
-const RESTART_DELAY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
+const RESTART_DELAY: Backoff =
+    Backoff::new(Duration::from_millis(100), Duration::from_secs(2)).with_jitter();
 
 const LOCK_DELAY: Backoff = Backoff::new(Duration::from_millis(5), PROGRESS_INTERVAL);
 
@@ -75,14 +76,14 @@ impl Source {
     /// would leave the directory or `path` is a mount point, and [`ErrorKind::Io`] if the disk is full or a file that
     /// something else has written is in the way.
     pub async fn fetch(&self, path: &Path) -> Result<Manifest, Error> {
-        let mut restarts = 0;
+        let mut backoff = RESTART_DELAY;
         loop {
             match self.fetch_once(path).boxed().await {
                 Err(error)
-                    if error.kind() == ErrorKind::PreconditionFailed && restarts < RESTARTS =>
+                    if error.kind() == ErrorKind::PreconditionFailed
+                        && backoff.failures() < RESTARTS =>
                 {
-                    time::sleep(RESTART_DELAY.jittered(restarts, random::u32().unwrap_or(0))).await;
-                    restarts += 1;
+                    backoff.sleep().await;
                 }
                 result => return result,
             }
@@ -128,7 +129,7 @@ impl Source {
     async fn lock(&self, destination: PathBuf) -> Result<Workspace, Error> {
         let mut last = Heartbeat::default();
         let mut heard_at = clock::now();
-        let mut attempts = 0;
+        let mut backoff = LOCK_DELAY;
         loop {
             let path = destination.clone();
             let attempt = move || Workspace::try_lock(&path).map_err(cannot("write beside", &path));
@@ -145,8 +146,7 @@ impl Source {
                 let text = format!("the process that is fetching {destination:?} has stopped");
                 return Err(Error::new(ErrorKind::TimedOut, text));
             }
-            time::sleep(LOCK_DELAY.wait(attempts)).await;
-            attempts += 1;
+            backoff.sleep().await;
         }
     }
 

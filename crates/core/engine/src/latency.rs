@@ -58,8 +58,8 @@ struct LevelLatencies {
 #[derive(Clone, Copy, Debug)]
 struct Lateness {
     ejected_until: Instant,
-    /// The number of consecutive ejections.
-    times: u32,
+    /// The length of the next ejection, which doubles with each consecutive one.
+    avoidance: Backoff,
 }
 
 impl Default for LatencyTracker {
@@ -114,11 +114,10 @@ impl LatencyTracker {
         let mut state = self.state();
         let lateness = state.late.entry(member).or_insert(Lateness {
             ejected_until: now,
-            times: 0,
+            avoidance: AVOIDANCE,
         });
         if now >= lateness.ejected_until {
-            lateness.ejected_until = now + AVOIDANCE.wait(lateness.times);
-            lateness.times = lateness.times.saturating_add(1);
+            lateness.ejected_until = now + lateness.avoidance.next_delay();
         }
     }
 

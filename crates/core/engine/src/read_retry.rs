@@ -21,7 +21,7 @@ const MAX_PAUSES: u32 = 5;
 /// Returns the delays between attempts to read a value whose nodes are unreachable. A broken link
 /// reconnects, and an exited node is replaced, within a second or two.
 pub fn retry_pauses() -> impl ExactSizeIterator<Item = Duration> {
-    (0..MAX_PAUSES).map(|before| BACKOFF.wait(before))
+    (0..MAX_PAUSES).map(|failures| BACKOFF.after(failures).delay())
 }
 
 /// The maximum number of retries for a value that keeps being replaced.

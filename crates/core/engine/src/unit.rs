@@ -1,16 +1,17 @@
 //! Sends a unit to its member.
 
-use std::{future::Future, iter, time::Duration};
+use std::{future::Future, time::Duration};
 
 use bytes::Bytes;
+use infinicache_host::backoff::Backoff;
 use infinicache_wire::{ChunkId, MemberId, Reply, Request, WriteId, checksum};
 use tokio::time;
 
 use crate::{link::NodeLink, pool::Pool};
 
-/// The first and last delay before retrying a unit on a node that was full.
-const FIRST_FULL_PAUSE: Duration = Duration::from_millis(5);
-const LAST_FULL_PAUSE: Duration = Duration::from_millis(320);
+/// The backoff before retrying a unit on a node that was full, and the number of retries.
+const FULL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(320));
+const FULL_RETRIES: u32 = 7;
 
 /// Sends one unit with its checksum to `member`, and calls `sent` once the unit is queued.
 pub(crate) fn put<P: Pool, F: FnOnce() + Send>(
@@ -45,8 +46,7 @@ pub(crate) fn put<P: Pool, F: FnOnce() + Send>(
 /// Returns the delays between the requests to a full node. Capacity was reserved, but a request may
 /// arrive just before the evicted chunks are freed.
 pub fn full_node_pauses() -> impl Iterator<Item = Duration> + Send {
-    iter::successors(Some(FIRST_FULL_PAUSE), |pause| Some(*pause * 2))
-        .take_while(|pause| *pause <= LAST_FULL_PAUSE)
+    (0..FULL_RETRIES).map(|failures| FULL_BACKOFF.after(failures).delay())
 }
 
 /// Sends a request that stores data, and retries while the node is full.

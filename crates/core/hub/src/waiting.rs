@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use infinicache_host::{backoff::Backoff, clock, random};
+use infinicache_host::{backoff::Backoff, clock};
 use parking_lot::Mutex;
 use tokio::time;
 
@@ -15,7 +15,7 @@ use tokio::time;
 pub const MAX_RATE_LIMIT_WAIT: Duration = Duration::from_mins(15);
 
 /// Added to the stated time, so that the 1,024 ranks of a job do not return together.
-const SPREAD: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(10));
+const SPREAD: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(10)).with_jitter();
 
 type Callback = dyn Fn(&str, Duration) + Send + Sync;
 
@@ -76,7 +76,7 @@ impl RateLimitWait {
                 MAX_RATE_LIMIT_WAIT.as_secs()
             ));
         }
-        let wait = stated + SPREAD.jittered(self.count, random::u32().unwrap_or(0));
+        let wait = stated + SPREAD.after(self.count).next_delay();
         observer.announce(stated.max(Duration::from_secs(1)));
         time::sleep(wait).await;
         self.waited += wait;

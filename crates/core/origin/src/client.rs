@@ -11,11 +11,10 @@ use std::{
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use hyper::{HeaderMap, StatusCode};
-use infinicache_host::{backoff::Backoff, boxed, clock, random};
+use infinicache_host::{backoff::Backoff, boxed, clock};
 pub(crate) use infinicache_web::rate_limit::is_temporary;
 use infinicache_web::rate_limit::requested_wait;
 use parking_lot::Mutex;
-use tokio::time;
 use tracing::debug;
 
 use crate::{
@@ -31,7 +30,8 @@ use crate::{
     source::{ByteStream, Request, Response, Source},
 };
 
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
+const BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(100), Duration::from_secs(2)).with_jitter();
 
 /// The memory for the bodies that are hashed before they are sent to an origin that refuses trailers.
 pub(crate) const MAX_HELD_BYTES: usize = 128 << 20;
@@ -82,8 +82,9 @@ pub(crate) struct Client {
 pub(crate) struct Attempts {
     priority: Priority,
     since: Instant,
-    failures: u32,
-    pauses: u32,
+    backoff: Backoff,
+    /// The backoff after requests that were told to pause, which have their own limit.
+    pauses: Backoff,
     silences: u32,
     is_resuming: bool,
     /// A limit below the usual number of retries.
@@ -97,8 +98,8 @@ impl Attempts {
         Self {
             priority,
             since: clock::now(),
-            failures: 0,
-            pauses: 0,
+            backoff: BACKOFF,
+            pauses: BACKOFF,
             silences: 0,
             is_resuming: false,
             max_retries: RETRIES,
@@ -211,8 +212,7 @@ impl Client {
                         && clock::now() < since + THROTTLE_TIMEOUT
                     {
                         drop(slot);
-                        time::sleep(delay(attempts.pauses)).await;
-                        attempts.pauses += 1;
+                        attempts.pauses.sleep().await;
                         continue;
                     }
                     OriginError::Unavailable(status.to_string())
@@ -276,14 +276,13 @@ impl Client {
             }
             None => return Ok(false),
         };
-        let pause = asked.max(delay(attempts.pauses));
+        let pause = asked.max(attempts.pauses.next_delay());
         debug!(event = "origin_throttled", %status, ?pause, "pausing requests to the origin");
         self.slow_down(pause);
         let now = clock::now();
         self.health
             .record_failure(now, now + asked.min(MAX_REPORTED_WAIT));
-        attempts.pauses += 1;
-        if attempts.pauses > MAX_PAUSES {
+        if attempts.pauses.failures() > MAX_PAUSES {
             return Err(OriginError::Throttled(asked));
         }
         Ok(true)
@@ -303,12 +302,11 @@ impl Client {
         } else {
             RETRIES
         };
-        if attempts.failures >= retries.min(attempts.max_retries) {
+        if attempts.backoff.failures() >= retries.min(attempts.max_retries) {
             return Err(self.give_up(error));
         }
         debug!(event = "origin_retry", %error, "request to the origin failed; retrying");
-        time::sleep(delay(attempts.failures)).await;
-        attempts.failures += 1;
+        attempts.backoff.sleep().await;
         Ok(())
     }
 
@@ -349,10 +347,6 @@ impl Client {
         *self.gave_up.lock() = Some(clock::now());
         error
     }
-}
-
-fn delay(failures: u32) -> Duration {
-    BACKOFF.jittered(failures, random::u32().unwrap_or(0))
 }
 
 pub(crate) fn silence(timeout: Duration) -> OriginError {

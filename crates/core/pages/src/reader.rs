@@ -15,7 +15,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 
 use infinicache_host::{backoff::Backoff, clock, task};
 use infinicache_wire::pages::{Intent, Record};
-use tokio::{task::JoinHandle, time};
+use tokio::task::JoinHandle;
 
 use crate::{
     directory::{Chunks, Directory, Page, PageError, PageQuery},
@@ -64,7 +64,7 @@ impl Pages {
             probed: 0,
             peeked: 0,
             window: WINDOW,
-            failures: 0,
+            retry: RETRY,
             failing_since: None,
         };
         let next = async |mut reader: Reader| Ok(reader.next().await?.map(|it| (it, reader)));
@@ -96,8 +96,8 @@ struct Reader {
     /// The first page that [`Self::ask_for_help`] has not named.
     peeked: u64,
     window: u64,
-    /// The number of failures since the last progress, and the time of the first.
-    failures: u32,
+    /// The backoff for the failures since the last progress, and the time of the first.
+    retry: Backoff,
     failing_since: Option<Instant>,
 }
 
@@ -107,7 +107,8 @@ impl Reader {
             match self.advance().await {
                 Ok(None) => {}
                 Ok(Some(pieces)) => {
-                    (self.failures, self.failing_since) = (0, None);
+                    self.retry.reset();
+                    self.failing_since = None;
                     return Ok(Some(pieces));
                 }
                 Err(error @ PageError::Interrupted(_)) => {
@@ -115,8 +116,7 @@ impl Reader {
                     if clock::now() - since >= self.finder.directory.timeout() {
                         return Err(error);
                     }
-                    time::sleep(RETRY.wait(self.failures)).await;
-                    self.failures += 1;
+                    self.retry.sleep().await;
                 }
                 Err(error) => return Err(error),
             }
@@ -185,11 +185,11 @@ impl Reader {
                 found = None;
             }
         }
-        let intent = match self.failures {
+        let intent = match self.retry.failures() {
             ..BYPASS_AFTER => Intent::Read,
             _ => Intent::Bypass,
         };
-        let mut polls = 0;
+        let mut backoff = POLL;
         let segment = loop {
             if found.is_none() {
                 let query = self.query(index, intent);
@@ -200,8 +200,7 @@ impl Reader {
             }
             is_cold = true;
             self.fetch_ahead(index + 1);
-            time::sleep(POLL.wait(polls)).await;
-            polls += 1;
+            backoff.sleep().await;
         };
         let next = self.record().page_of(segment.end - 1) + 1;
         let is_stored = matches!(segment.supply, Supply::Stored(_));

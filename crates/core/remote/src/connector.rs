@@ -321,7 +321,7 @@ impl Pause {
         if self.remaining(now).is_some() {
             return;
         }
-        self.until = Some(now + backoff.jittered(self.failures, random));
+        self.until = Some(now + backoff.after(self.failures).next_jittered(random));
         self.failures = self.failures.saturating_add(1);
     }
 

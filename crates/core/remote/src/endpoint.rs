@@ -19,7 +19,7 @@ use std::{
 
 use futures_util::{FutureExt, future::select_ok};
 use infinicache_engine::Error;
-use infinicache_host::{backoff::Backoff, boxed, clock, fail_point, random, watch};
+use infinicache_host::{backoff::Backoff, boxed, clock, fail_point, watch};
 use infinicache_wire::control::{ControlCommand, PoolStatus};
 use parking_lot::Mutex;
 use tokio::time;
@@ -45,7 +45,8 @@ const CURRENT_TIMEOUT: Duration = Duration::from_secs(1);
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The backoff between searches.
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
+const BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(20), Duration::from_millis(500)).with_jitter();
 
 /// The way to the leader of one cache.
 #[derive(Debug)]
@@ -265,20 +266,18 @@ impl Endpoint {
     /// `retries` times. Returns false if there is none within the failover wait, and immediately if
     /// the cache has never been reached.
     #[boxed]
-    pub(crate) async fn wait_for_leader(&self, began: Instant, mut retries: u32) -> bool {
+    pub(crate) async fn wait_for_leader(&self, began: Instant, retries: u32) -> bool {
         let remaining = self.remaining_wait(began);
         if remaining.is_zero() || !self.known.lock().is_reached() {
             return false;
         }
         let searching = async {
-            loop {
-                if let Some(before) = retries.checked_sub(1) {
-                    time::sleep(BACKOFF.jittered(before, random::u32().unwrap_or(0))).await;
-                }
-                if self.search(Duration::ZERO).await {
-                    return;
-                }
-                retries = retries.saturating_add(1);
+            let mut backoff = BACKOFF.after(retries.saturating_sub(1));
+            if retries > 0 {
+                backoff.sleep().await;
+            }
+            while !self.search(Duration::ZERO).await {
+                backoff.sleep().await;
             }
         };
         time::timeout(remaining, searching.boxed()).await.is_ok()

@@ -73,12 +73,12 @@ impl BlobReader {
             if matches!(error, TierError::Gone | TierError::Corrupt(_)) {
                 (self.block, self.rest) = Default::default();
                 // A missing blob is final. Damage may have happened in transit, so read it again.
-                if error == TierError::Gone || failures.0 > 0 {
+                if error == TierError::Gone || failures.count > 0 {
                     return Err(self.confirm_loss(error).await);
                 }
             } else if has_progressed {
                 (failures, since) = (FailureStreak::default(), clock::now());
-            } else if failures.0 >= RETRIES || clock::now() > since + RETRY_WINDOW {
+            } else if failures.count >= RETRIES || clock::now() > since + RETRY_WINDOW {
                 return Err(error);
             }
             failures.back_off("read a value", &error).await;

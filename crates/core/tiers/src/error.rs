@@ -2,7 +2,7 @@
 
 use std::{error::Error, io, iter, time::Duration};
 
-use infinicache_host::{backoff::Backoff, random};
+use infinicache_host::backoff::Backoff;
 use tokio::time;
 use tracing::warn;
 
@@ -12,7 +12,8 @@ pub(crate) const DEADLINE: Duration = Duration::from_secs(10);
 /// The throughput that is assumed where progress cannot be observed, in bytes per second.
 const MIN_THROUGHPUT: u64 = 64 << 10;
 
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
+const BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(50), Duration::from_secs(2)).with_jitter();
 
 /// An error from a backing store.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -94,17 +95,19 @@ pub(crate) async fn with_timeout<T, E: Into<TierError>>(
     }
 }
 
-/// The number of consecutive failures of one step.
+/// The consecutive failures of one step.
 #[derive(Debug, Default)]
-pub(crate) struct FailureStreak(pub(crate) u32);
+pub(crate) struct FailureStreak {
+    pub(crate) count: u32,
+}
 
 impl FailureStreak {
     /// Waits before a retry of `step`. Failures are logged at exponentially growing intervals.
     pub(crate) async fn back_off(&mut self, step: &'static str, error: &TierError) {
-        let wait = BACKOFF.jittered(self.0, random::u32().unwrap_or(0));
-        self.0 = self.0.saturating_add(1);
-        if self.0.is_power_of_two() {
-            warn!(step, %error, failures = self.0, "backing store request failed; retrying");
+        let wait = BACKOFF.after(self.count).next_delay();
+        self.count = self.count.saturating_add(1);
+        if self.count.is_power_of_two() {
+            warn!(step, %error, failures = self.count, "backing store request failed; retrying");
         }
         time::sleep(wait).await;
     }

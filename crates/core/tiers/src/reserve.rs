@@ -60,7 +60,7 @@ struct ReserveState {
 struct RefusedBlob {
     size: u64,
     retry_at: Instant,
-    failures: u32,
+    backoff: Backoff,
 }
 
 impl ReserveState {
@@ -97,11 +97,11 @@ impl Reserve {
             // Concurrent uploads fail together, and count as one failure.
             (Err(TierError::Full(_)), Some(it)) if now < it.retry_at => it.size = it.size.min(size),
             (Err(TierError::Full(_)), before) => {
-                let failures = before.map_or(0, |it| it.failures.saturating_add(1));
+                let mut backoff = before.map_or(BLOB_RETRY, |it| it.backoff);
                 *refused = Some(RefusedBlob {
                     size,
-                    retry_at: now + BLOB_RETRY.wait(failures),
-                    failures,
+                    retry_at: now + backoff.next_delay(),
+                    backoff,
                 });
             }
             _ => {}
@@ -250,7 +250,7 @@ mod tests {
         assert!(reserve.is_full() && reserve.admits(99) && !reserve.admits(100));
         reserve.record_blob(99, &Ok(()));
         assert!(reserve.is_full());
-        time::advance(BLOB_RETRY.wait(0)).await;
+        time::advance(BLOB_RETRY.first()).await;
         assert!(reserve.admits(100));
         reserve.record_blob(100, &Ok(()));
         assert!(!reserve.is_full());

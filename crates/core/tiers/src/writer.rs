@@ -270,7 +270,7 @@ async fn check_fence(bucket: &dyn Bucket, term: u64, opening: &Bytes) -> Result<
         match bucket.create(&name(LOG, term), vec![opening.clone()]).await {
             Ok(true) => return Err(NO_FENCE),
             Ok(false) | Err(TierError::Full(_)) => return Ok(()),
-            Err(error @ TierError::Unavailable(_)) if failures.0 < FENCE_RETRIES => {
+            Err(error @ TierError::Unavailable(_)) if failures.count < FENCE_RETRIES => {
                 failures.back_off("check the log's fence", &error).await;
             }
             Err(error) => return Err(error),

@@ -20,7 +20,7 @@ use infinicache_client::{
     directory::{DirectoryOptions, Event, Manifest, Source},
 };
 use infinicache_daemon::units::format_size;
-use infinicache_host::{backoff::Backoff, random};
+use infinicache_host::backoff::Backoff;
 use parking_lot::Mutex;
 use tokio::{
     sync::{Semaphore, watch},
@@ -45,7 +45,8 @@ const BATCHES_PER_CACHE: usize = 2;
 
 /// How often a volume starts again because its source has changed, before the kubelet's longer pauses take over.
 const RESTARTS: u32 = 5;
-const RESTART_DELAY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
+const RESTART_DELAY: Backoff =
+    Backoff::new(Duration::from_millis(100), Duration::from_secs(2)).with_jitter();
 
 /// The state that all volumes share while they are prepared.
 pub(crate) struct Preparer {
@@ -153,12 +154,11 @@ impl Preparer {
         if previous.is_some_and(|previous| previous.has_tree) {
             return fetcher.resolve().await.map(|_| Prepared::Unchanged);
         }
-        let mut restarts = 0;
+        let mut backoff = RESTART_DELAY;
         loop {
             match self.fetch(&fetcher, progress).await {
-                Err(Failure::Changed(_)) if restarts < RESTARTS => {
-                    time::sleep(RESTART_DELAY.jittered(restarts, random::u32().unwrap_or(0))).await;
-                    restarts += 1;
+                Err(Failure::Changed(_)) if backoff.failures() < RESTARTS => {
+                    backoff.sleep().await;
                 }
                 result => return result,
             }

@@ -11,6 +11,7 @@ pub mod rollout;
 
 use std::time::Duration;
 
+use infinicache_host::backoff::Backoff;
 use kube::{
     Api, Client, Error,
     api::{DeleteParams, ListParams, Patch, PatchParams, PostParams},
@@ -23,6 +24,9 @@ use crate::{
     quantity,
     resource::{Cache, CacheSpec, tiers::PrefixPolicy},
 };
+
+/// The backoff after an edit that conflicts with another.
+const CONFLICT_RETRY: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(3));
 
 /// A reference to a cache, written `NAMESPACE/NAME`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -170,7 +174,8 @@ pub async fn edit_policies<T>(
     name: &CacheName,
     edit: impl Fn(&str) -> anyhow::Result<(String, T)>,
 ) -> anyhow::Result<T> {
-    for attempt in 0..8 {
+    let mut backoff = CONFLICT_RETRY;
+    for _ in 0..8 {
         let cache = get(client, name).await?;
         let before = cache.spec.policies.unwrap_or_default();
         let lines = before.iter().map(PrefixPolicy::line);
@@ -190,9 +195,7 @@ pub async fn edit_policies<T>(
             .patch(&name.name, &PatchParams::default(), &patch)
             .await
         {
-            Err(Error::Api(status)) if status.code == 409 => {
-                tokio::time::sleep(Duration::from_millis(20 << attempt)).await;
-            }
+            Err(Error::Api(status)) if status.code == 409 => backoff.sleep().await,
             patched => return Ok(patched.map(|_| outcome)?),
         }
     }

@@ -45,7 +45,7 @@ const CONCURRENCY: usize = 64;
 const DEBOUNCE: Duration = Duration::from_millis(500);
 
 /// The backoff after a failed reconcile of a cache.
-const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_mins(2));
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_mins(2)).with_jitter();
 
 /// The namespaces that the operator watches.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -164,7 +164,7 @@ impl<P> Shared<P> {
                         inbox: place.insert(Arc::default()).clone(),
                         reader: Reader::new(self.context.client.clone()),
                         wrote_status: false,
-                        failures: 0,
+                        backoff: BACKOFF,
                     });
                 }
             },
@@ -181,8 +181,7 @@ struct Worker<P> {
     reader: Reader,
     /// True if the last reconcile wrote the status.
     wrote_status: bool,
-    /// The number of consecutive failures.
-    failures: u32,
+    backoff: Backoff,
 }
 
 impl<P: Proxies> Worker<P> {
@@ -247,13 +246,12 @@ impl<P: Proxies> Worker<P> {
                 metrics.reconciles.inc();
                 metrics.steps.inc_by(outcome.done.steps as u64);
                 self.wrote_status = outcome.wrote_status;
-                self.failures = 0;
+                self.backoff.reset();
                 outcome.done.again
             }
             Err(error) => {
                 metrics.failures.inc();
-                let wait = BACKOFF.jittered(self.failures, getrandom::u32().unwrap_or(0));
-                self.failures = self.failures.saturating_add(1);
+                let wait = self.backoff.next_delay();
                 let (namespace, cache) = &self.cache;
                 let error = chain(&error);
                 warn!(namespace, cache, error, ?wait, "reconcile failed; retrying");

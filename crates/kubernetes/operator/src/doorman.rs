@@ -53,7 +53,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const RESTART_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The backoff between attempts of an API request during a wake.
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(2));
+const BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(200), Duration::from_secs(2)).with_jitter();
 
 /// The number of retries of an API request during a wake.
 const RETRIES: u32 = 4;
@@ -271,7 +272,8 @@ async fn retried<T, F>(request: impl Fn() -> F) -> Result<T, kube::Error>
 where
     F: Future<Output = Result<T, kube::Error>>,
 {
-    for failures in 0..RETRIES {
+    let mut backoff = BACKOFF;
+    for _ in 0..RETRIES {
         match request().await {
             Err(kube::Error::Api(status)) if status.code < 500 => {
                 return Err(kube::Error::Api(status));
@@ -279,7 +281,7 @@ where
             Err(error) => warn!(error = chain(&error), "API request failed; retrying"),
             result => return result,
         }
-        time::sleep(BACKOFF.jittered(failures, getrandom::u32().unwrap_or(0))).await;
+        backoff.sleep().await;
     }
     request().await
 }

@@ -18,7 +18,7 @@ use kube::{
     runtime::{WatchStreamExt, watcher},
 };
 use serde_json::{Value, json};
-use tokio::time::{self, Instant};
+use tokio::time::Instant;
 use tracing::warn;
 
 use crate::{
@@ -31,11 +31,11 @@ use crate::{
 const DEFAULT_SECONDS: i64 = 300;
 
 const LONGEST_WAIT: Duration = Duration::from_mins(2);
-const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), LONGEST_WAIT);
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), LONGEST_WAIT).with_jitter();
 
 /// Patches all pods of caches in `namespace`, or in the cluster. Never returns.
 pub(crate) async fn run(client: &Client, watch_client: &Client, namespace: Option<&str>) {
-    let mut failures = 0_u32;
+    let mut backoff = BACKOFF;
     loop {
         let began = Instant::now();
         // A new watch lists all pods, including one whose patch has just failed.
@@ -44,10 +44,9 @@ pub(crate) async fn run(client: &Client, watch_client: &Client, namespace: Optio
             warn!(error, "cannot patch running pods");
         }
         if began.elapsed() > LONGEST_WAIT {
-            failures = 0;
+            backoff.reset();
         }
-        time::sleep(BACKOFF.jittered(failures, getrandom::u32().unwrap_or(0))).await;
-        failures = failures.saturating_add(1);
+        backoff.sleep().await;
     }
 }
 

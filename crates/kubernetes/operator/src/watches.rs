@@ -27,10 +27,12 @@ use crate::{
     observe::is_controlled_by_any_cache,
 };
 
-const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
+const BACKOFF: Backoff =
+    Backoff::new(Duration::from_secs(1), Duration::from_secs(30)).with_jitter();
 
 /// The backoff for a kind that is forbidden or not installed, which usually lasts.
-const UNAVAILABLE: Backoff = Backoff::new(Duration::from_mins(2), Duration::from_mins(30));
+const UNAVAILABLE: Backoff =
+    Backoff::new(Duration::from_mins(2), Duration::from_mins(30)).with_jitter();
 
 /// The namespace and the name of an object.
 pub(crate) type Key = (String, String);
@@ -143,7 +145,7 @@ async fn follow(
         // Reconciles poll any other kind meanwhile, but nothing else finds a new cache.
         let is_unavailable = matches!(code, Some(403 | 404)) && kind != Kind::CACHE;
         let backoff = if is_unavailable { UNAVAILABLE } else { BACKOFF };
-        time::sleep(backoff.jittered(failures, getrandom::u32().unwrap_or(0))).await;
+        backoff.after(failures).sleep().await;
         failures = failures.saturating_add(1);
     }
 }

@@ -50,11 +50,12 @@ const SPREAD_PAUSE: Duration = Duration::from_secs(30);
 /// Rebalances the pool, unless `limiter` is `None`. Never returns.
 pub(crate) async fn run(cache: Maintenance, queue: Arc<RepairQueue>, limiter: Option<RateLimiter>) {
     let growth = &cache.growth;
-    let (mut scan, mut idle_rounds) = (Scan::default(), None);
+    let mut scan = Scan::default();
+    let mut backoff = IDLE;
+    let mut pause = Duration::ZERO;
     // The number of members at that search, and its time.
     let mut fruitless = None;
     loop {
-        let pause = idle_rounds.map_or(Duration::ZERO, |rounds| IDLE.wait(rounds));
         let blocked = growth.next_blocked(pause).await;
         let needed = blocked.as_ref().and_then(|it| growth.needed_by(it));
         let mut has_moved = false;
@@ -90,13 +91,14 @@ pub(crate) async fn run(cache: Maintenance, queue: Arc<RepairQueue>, limiter: Op
             }
         }
         if has_moved {
-            idle_rounds = None;
+            backoff.reset();
+            pause = Duration::ZERO;
             continue;
         }
         if blocked.is_some_and(|it| growth.needed_by(&it).is_some()) {
             growth.cannot_rebalance();
         }
-        idle_rounds = Some(idle_rounds.map_or(0, |rounds: u32| rounds.saturating_add(1)));
+        pause = backoff.next_delay();
         time::sleep(MIN_PAUSE).await;
     }
 }

@@ -33,10 +33,12 @@ const NARROW_PERCENT: u64 = 50;
 pub(crate) async fn run(cache: Maintenance, policy: ScaleDownPolicy, limiter: Option<RateLimiter>) {
     let growth = &cache.growth;
     let period = policy.delay.clamp(Duration::from_secs(1), SURVEY_EVERY);
-    let (mut scan, mut failures, mut surveyed) = (Scan::default(), 0, None);
+    let mut scan = Scan::default();
+    let mut surveyed = None;
+    let mut backoff = RETRY;
     loop {
         if cache.objects.check_open().is_err() {
-            time::sleep(RETRY.wait(0)).await;
+            time::sleep(RETRY.first()).await;
             continue;
         }
         if surveyed.is_none_or(|at| clock::now() >= at + period) {
@@ -69,9 +71,10 @@ pub(crate) async fn run(cache: Maintenance, policy: ScaleDownPolicy, limiter: Op
             growth.record_progress();
         }
         growth.set_reencoding(false);
-        failures = if bytes > 0 { 0 } else { failures + 1 };
-        if failures > 0 {
-            growth.until_changed(RETRY.wait(failures - 1)).await;
+        if bytes > 0 {
+            backoff.reset();
+        } else {
+            growth.until_changed(backoff.next_delay()).await;
         }
     }
 }

@@ -188,7 +188,7 @@ impl QueueState {
         let entry = self.entries.entry(address(object)).or_default();
         let chunks_left = entry.taken.take().unwrap_or(0);
         let failed = &mut entry.failed[kind as usize];
-        let until = Instant::now() + backoff(kind).wait(failed.count);
+        let until = Instant::now() + backoff(kind).after(failed.count).delay();
         failed.count = failed.count.saturating_add(1);
         failed.retry = Some(RetryDelay { until, chunks_left });
         let again = entry.again.take();

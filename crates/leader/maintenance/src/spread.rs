@@ -66,13 +66,15 @@ async fn survey(cache: &Maintenance) {
 
 async fn improve(cache: &Maintenance, limiter: &RateLimiter) {
     let mut scans = BTreeMap::<NodeClass, Scan>::new();
-    let mut idle_rounds = Some(0);
+    let mut backoff = IDLE;
+    let mut pause = backoff.next_delay();
     loop {
-        time::sleep(idle_rounds.map_or(Duration::ZERO, |rounds| IDLE.wait(rounds))).await;
+        time::sleep(pause).await;
         if cache.chunks.host_tolerance() != Tolerance::AtLeast(0)
             || cache.objects.check_open().is_err()
         {
-            idle_rounds = Some(0);
+            backoff.reset();
+            pause = backoff.next_delay();
             continue;
         }
         let throttle = limiter.begin();
@@ -81,7 +83,12 @@ async fn improve(cache: &Maintenance, limiter: &RateLimiter) {
             bytes += improve_batch(cache, class, scans.entry(class).or_default()).await;
         }
         throttle.throttle(bytes).await;
-        idle_rounds = (bytes == 0).then(|| idle_rounds.map_or(0, |it| it.saturating_add(1)));
+        if bytes > 0 {
+            backoff.reset();
+            pause = Duration::ZERO;
+        } else {
+            pause = backoff.next_delay();
+        }
     }
 }
 

@@ -64,12 +64,12 @@ impl Demotion {
 
     async fn run_class(self, class: NodeClass) {
         let pressure = self.cache.shared.pressures.of(class);
-        let mut failures = 0;
+        let mut backoff = RETRY;
         loop {
             let mut lower = self.cache.shared.placement.classes();
             lower.retain(|it| *it > class);
             // Tolerate a few failures: a single node failure is enough to fail a round.
-            let works = !lower.is_empty() && failures < 3;
+            let works = !lower.is_empty() && backoff.failures() < 3;
             pressure.set_wait_limit(if works {
                 self.wait_limit
             } else {
@@ -89,11 +89,10 @@ impl Demotion {
                 ),
                 Some(cold) => {
                     if self.demote_all(cold, &lower).await {
-                        failures = 0;
+                        backoff.reset();
                         pressure.record_progress();
                     } else {
-                        time::sleep(RETRY.wait(failures)).await;
-                        failures = failures.saturating_add(1);
+                        backoff.sleep().await;
                     }
                 }
             }

@@ -60,8 +60,8 @@ struct WorkerState {
     origins: Vec<u64>,
     /// When its offer expires, unless it is known to be gone.
     until: Option<Instant>,
-    /// The number of consecutive failures in each lane, and the end of the suspension.
-    failures: BTreeMap<Lane, (u32, Instant)>,
+    /// The backoff of each lane that has failed, and the end of the suspension.
+    failures: BTreeMap<Lane, (Backoff, Instant)>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -230,10 +230,12 @@ impl<W> Schedule<W> {
     /// Suspends the worker of `slot`. Tasks that fail together count once.
     pub(crate) fn fail(&mut self, slot: Slot, now: Instant) {
         if let Some(worker) = slot.worker.and_then(|id| self.workers.get_mut(&id)) {
-            let (count, until) = worker.failures.entry(slot.lane).or_insert((0, now));
+            let (backoff, until) = worker
+                .failures
+                .entry(slot.lane)
+                .or_insert((SUSPENSION, now));
             if now >= *until {
-                *until = now + SUSPENSION.wait(*count);
-                *count += 1;
+                *until = now + backoff.next_delay();
             }
         }
     }

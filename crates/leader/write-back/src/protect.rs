@@ -127,9 +127,9 @@ fn objects_of(cache: &WriteBack, key: &EntryKey) -> Vec<Arc<Object>> {
 }
 
 async fn restore_all(maintenance: &Maintenance, crowded: &Mutex<Vec<Weak<Object>>>) {
-    let mut failures = 0;
+    let mut backoff = RETRY;
     loop {
-        time::sleep(clock::until_tick(RETRY.wait(failures))).await;
+        time::sleep(clock::until_tick(backoff.delay())).await;
         let objects = std::mem::take(&mut *crowded.lock());
         let mut has_progressed = objects.is_empty();
         // The flush starts at the front, so the last writes are exposed for longest.
@@ -143,10 +143,10 @@ async fn restore_all(maintenance: &Maintenance, crowded: &Mutex<Vec<Weak<Object>
             }
             tokio::task::consume_budget().await;
         }
-        failures = if has_progressed {
-            0
+        if has_progressed {
+            backoff.reset();
         } else {
-            failures.saturating_add(1)
-        };
+            backoff.record_failure();
+        }
     }
 }

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use infinicache_host::{backoff::Backoff, clock, random, watch};
+use infinicache_host::{backoff::Backoff, clock, watch};
 use infinicache_resp::{Outbox, reply};
 use infinicache_socket::{Keepalive, Stream, connect_to, link};
 use tokio::{
@@ -35,7 +35,8 @@ const JOIN_TIMEOUT: Duration = Duration::from_mins(1);
 pub(crate) const CONCURRENT_JOINS: usize = 32;
 
 /// The backoff between attempts to wake the cache and reach a proxy.
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
+const BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(50), Duration::from_secs(2)).with_jitter();
 
 /// The first byte that a TLS client sends: the content type of a handshake record.
 pub(crate) const TLS_HANDSHAKE: u8 = 0x16;
@@ -108,7 +109,7 @@ impl Host {
         greeting: Option<&Greeting<'_>>,
         deadline: Instant,
     ) -> Option<(Reached, SemaphorePermit<'_>)> {
-        let mut failures = 0;
+        let mut backoff = BACKOFF;
         while clock::now() < deadline {
             let woken = time::timeout_at(deadline.into(), self.waking.wake()).await;
             if let Ok(address) = woken.ok()? {
@@ -126,8 +127,7 @@ impl Host {
                 }
             }
             // The wake may have failed temporarily, or the cache may have hibernated again.
-            time::sleep(BACKOFF.jittered(failures, random::u32().unwrap_or(u32::MAX))).await;
-            failures += 1;
+            backoff.sleep().await;
         }
         None
     }

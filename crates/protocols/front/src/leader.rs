@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use infinicache_engine::Error;
-use infinicache_host::{backoff::Backoff, random, watch};
+use infinicache_host::{backoff::Backoff, watch};
 use infinicache_remote::{Address, ForwardedConnection, LeaderClient, redirection};
 use tokio::time;
 use tracing::debug;
@@ -16,7 +16,7 @@ use crate::search::Search;
 
 /// Backoff between attempts to connect to the leader.
 pub(crate) const BACKOFF: Backoff =
-    Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
+    Backoff::new(Duration::from_millis(20), Duration::from_millis(500)).with_jitter();
 
 /// Time that a previous leader gets to end its sessions cleanly. A leader that resigned has sent
 /// its last replies by then.
@@ -79,7 +79,8 @@ impl LeadingProxy {
         mut self,
         peer: &str,
     ) -> Result<(LeaderClient, ForwardedConnection), Error> {
-        let (mut failures, mut next) = (0, None);
+        let mut backoff = BACKOFF;
+        let mut next = None;
         loop {
             let Ok(Some(known)) = self.leads.wait_for(Option::is_some).await else {
                 // The sender was dropped, so no leader will ever be known.
@@ -104,11 +105,13 @@ impl LeadingProxy {
                     next = search.map(|search| search.named(leader));
                 }
             }
-            let wait = BACKOFF.jittered(failures, random::u32().unwrap_or(0));
-            failures += 1;
+            let wait = backoff.next_delay();
             tokio::select! {
                 biased;
-                Ok(()) = self.leads.changed() => (failures, next) = (0, None),
+                Ok(()) = self.leads.changed() => {
+                    backoff.reset();
+                    next = None;
+                }
                 () = time::sleep(wait) => {}
             }
         }

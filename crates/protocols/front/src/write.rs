@@ -10,7 +10,7 @@ use infinicache_engine::{
     Budget, CommitOutcome, Error, Incident, LatencyTracker, Pool, Source, Upload, WriteOptions,
     upload,
 };
-use infinicache_host::{clock, random};
+use infinicache_host::clock;
 use infinicache_remote::{LeaderClient, SentValues, redirection};
 use infinicache_wire::{
     MemberId, WriteId,
@@ -56,7 +56,7 @@ impl Uploader<'_> {
         size: u64,
     ) -> Result<FrontWrite, Error> {
         let deadline = clock::now() + self.failover_wait;
-        let mut failures = 0;
+        let mut backoff = BACKOFF;
         loop {
             let error = match self
                 .leader
@@ -75,13 +75,12 @@ impl Uploader<'_> {
                 Err(error) => return Err(error),
             };
             let next = async {
-                time::sleep(BACKOFF.jittered(failures, random::u32().unwrap_or(0))).await;
+                backoff.sleep().await;
                 self.leader.clone().join(self.peer).await
             };
             (proxy, _) = time::timeout_at(deadline.into(), next)
                 .await
                 .unwrap_or(Err(error))?;
-            failures += 1;
         }
     }
 }

@@ -11,12 +11,11 @@ use std::{
 
 use bytes::Bytes;
 use infinicache_engine::{Error, Pool, Source};
-use infinicache_host::{backoff::Backoff, boxed, clock, fail_point, random};
+use infinicache_host::{backoff::Backoff, boxed, clock, fail_point};
 use infinicache_origin::KeyOrigins;
 use infinicache_pages::{LeaderPages, Origins, Pages};
 use infinicache_remote::{LeaderClient, MAX_SHORT_VALUE_BYTES};
 use infinicache_wire::listing::ListRequest;
-use tokio::time;
 
 use crate::{
     body::ByteStream,
@@ -135,13 +134,13 @@ impl Store {
 
     #[boxed]
     async fn connect_first(&self) -> Result<(), Error> {
-        let (deadline, mut failures) = (clock::now() + self.failover_wait, 0);
+        let deadline = clock::now() + self.failover_wait;
+        let mut backoff = BACKOFF.with_jitter();
         while let Err(error) = self.leader().fetch_status().await {
             if matches!(error, Error::Refused(_)) || clock::now() >= deadline {
                 return Err(error);
             }
-            time::sleep(BACKOFF.jittered(failures, random::u32().unwrap_or(0))).await;
-            failures += 1;
+            backoff.sleep().await;
         }
         self.has_connected.store(true, Relaxed);
         Ok(())
@@ -329,7 +328,7 @@ impl Store {
                 Err(Error::Connection { is_sent: true, .. }) if attempts < max_attempts => {}
                 result => return result.map(drop),
             }
-            time::sleep(BACKOFF.wait(attempts)).await;
+            BACKOFF.after(attempts).sleep().await;
             attempts += 1;
         }
         Ok(())

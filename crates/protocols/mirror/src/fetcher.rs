@@ -237,7 +237,7 @@ struct Transfer {
 
 impl Transfer {
     async fn next(&mut self) -> Result<Option<Bytes>, OriginError> {
-        let mut breaks = 0;
+        let mut backoff = BACKOFF;
         while !self.range.is_empty() {
             let (fetcher, start) = (&self.fetcher, self.range.start);
             let paused = || fetcher.paused.take(&fetcher.key, |it| it.1.at <= start);
@@ -265,9 +265,8 @@ impl Transfer {
                 )),
             };
             match result {
-                Err(OriginError::Unavailable(_)) if breaks < MAX_BREAKS => {
-                    time::sleep(BACKOFF.wait(breaks)).await;
-                    breaks += 1;
+                Err(OriginError::Unavailable(_)) if backoff.failures() < MAX_BREAKS => {
+                    backoff.sleep().await;
                 }
                 result => return result.map(Some),
             }

@@ -12,10 +12,7 @@ use futures_util::{FutureExt, TryStreamExt};
 use infinicache_host::{backoff::Backoff, clock};
 use infinicache_pages::{Chunks, PageError};
 use infinicache_wire::pages::PAGE_BYTES;
-use tokio::{
-    sync::{Semaphore, SemaphorePermit},
-    time,
-};
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::{
     digest::{Digest, Hasher},
@@ -190,7 +187,8 @@ async fn check_if_stored(file: &Arc<File>) -> Result<(), MirrorError> {
 /// Returns the pages of the file if all are stored. Waits up to `wait` if the others are all being
 /// fetched.
 async fn stored_pages(file: &File, wait: Duration) -> Option<Cached> {
-    let (deadline, mut polls) = (clock::now() + wait, 0);
+    let deadline = clock::now() + wait;
+    let mut backoff = POLL;
     loop {
         let found = file.find(Need::Optional).await.ok()?;
         let state = found.object.state();
@@ -199,8 +197,7 @@ async fn stored_pages(file: &File, wait: Duration) -> Option<Cached> {
         } else if state.missing > 0 || clock::now() >= deadline {
             return None;
         }
-        time::sleep(POLL.wait(polls)).await;
-        polls += 1;
+        backoff.sleep().await;
     }
 }
 

@@ -24,7 +24,6 @@ use infinicache_wire::{
     contents::{Contents, MIRROR_PATH, selects_file},
     pins::FilePages,
 };
-use tokio::time;
 
 use self::{
     artifact::Kind,
@@ -302,6 +301,7 @@ impl Warmer {
     /// Fails if the mirror does, or if the cache does not keep the item.
     pub async fn fetch(&self, item: &Item, on_bytes: impl Fn(usize)) -> Result<(), WarmError> {
         let mut headers = HeaderMap::clone(&item.headers);
+        let mut backoff = CHECK_DELAY;
         for check in 0..=CHECKS {
             let mut response = self.client.get(&item.target, &headers).await?;
             loop {
@@ -325,7 +325,7 @@ impl Warmer {
             } else {
                 headers.insert(RANGE, HeaderValue::from_static("bytes=0-0"));
             }
-            time::sleep(CHECK_DELAY.wait(check)).await;
+            backoff.sleep().await;
         }
         Err(WarmError::NotKept)
     }

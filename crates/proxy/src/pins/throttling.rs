@@ -28,7 +28,7 @@ pub(super) struct Throttling(Mutex<Option<Stall>>);
 struct Stall {
     since: Instant,
     paused_until: Instant,
-    pauses: u32,
+    backoff: Backoff,
 }
 
 impl Throttling {
@@ -72,14 +72,13 @@ impl Throttling {
         let stall = stall.get_or_insert(Stall {
             since: now,
             paused_until: now,
-            pauses: 0,
+            backoff: PAUSE,
         });
         if now >= stall.since + MAX_STALL {
             return false;
         }
         if now >= stall.paused_until {
-            stall.paused_until = now + PAUSE.wait(stall.pauses);
-            stall.pauses += 1;
+            stall.paused_until = now + stall.backoff.next_delay();
         }
         true
     }

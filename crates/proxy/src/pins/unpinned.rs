@@ -48,7 +48,7 @@ impl PinKeeper {
         let deadline = clock::now() + NODE_START_TIMEOUT;
         while !self.cache.wake_first_nodes().await {
             ensure!(clock::now() < deadline, "no node has started");
-            time::sleep(RETRY.wait(0)).await;
+            time::sleep(RETRY.first()).await;
         }
         Ok(())
     }
@@ -69,7 +69,8 @@ impl PinKeeper {
         let mut logged = String::new();
         let mut remaining = None;
         let mut was_throttled = false;
-        for failures in 0.. {
+        let mut backoff = RETRY;
+        loop {
             while self.cache.check_open().is_err() {
                 time::sleep(POLL_INTERVAL).await;
             }
@@ -88,7 +89,7 @@ impl PinKeeper {
                 );
                 logged = reason;
             }
-            time::sleep(RETRY.wait(failures)).await;
+            backoff.sleep().await;
         }
         info!(event = "preloaded", source, "preloaded a source");
     }

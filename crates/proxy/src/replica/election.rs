@@ -53,7 +53,7 @@ pub(crate) struct Election {
     vacant: Option<Instant>,
     /// The earliest time of the next attempt.
     not_before: Instant,
-    failures: u32,
+    backoff: Backoff,
 }
 
 impl Election {
@@ -64,7 +64,7 @@ impl Election {
             last_polled: now,
             vacant: None,
             not_before: now,
-            failures: 0,
+            backoff: BACKOFF,
         }
     }
 
@@ -86,7 +86,8 @@ impl Election {
             self.not_before = now + self.failover_after;
         }
         if let Some(leader) = self.leader(peers, now) {
-            (self.vacant, self.failures) = (None, 0);
+            self.vacant = None;
+            self.backoff.reset();
             return Next::Follow(leader);
         }
         let vacant = *self.vacant.get_or_insert(now);
@@ -136,8 +137,7 @@ impl Election {
 
     /// Records that an attempt has ended, and backs off.
     pub(crate) fn failed(&mut self, random: u32, now: Instant) {
-        self.not_before = now + BACKOFF.jittered(self.failures, random);
-        self.failures = self.failures.saturating_add(1);
+        self.not_before = now + self.backoff.next_jittered(random);
         // Time spent as a candidate must not be mistaken for a pause of this process.
         self.last_polled = now;
     }

@@ -39,7 +39,8 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The backoff between attempts to reach a peer.
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
+const BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(50), Duration::from_secs(1)).with_jitter();
 
 /// The maximum number of addresses per name. A name with more is not a set of replicas.
 const MAX_PEERS: usize = 64;
@@ -109,7 +110,7 @@ impl Peers {
 
     /// Resolves the names periodically and connects to each address. Never returns.
     pub(crate) async fn run(self) {
-        let mut rounds = 0;
+        let mut backoff = RESOLVE_INTERVALS;
         loop {
             let mut found = BTreeSet::new();
             let mut are_all_known = true;
@@ -121,8 +122,7 @@ impl Peers {
                 }
             }
             self.update_addresses(&found, are_all_known);
-            time::sleep(RESOLVE_INTERVALS.wait(rounds)).await;
-            rounds = rounds.saturating_add(1);
+            backoff.sleep().await;
         }
     }
 
@@ -223,17 +223,15 @@ impl Peers {
     }
 
     async fn listen(self, address: SocketAddr) {
-        let mut failures = 0;
+        let mut backoff = BACKOFF;
         loop {
-            let ended = self.receive_status(address, &mut failures).await;
+            let ended = self.receive_status(address, &mut backoff).await;
             debug!(%address, ?ended, "connection to peer failed");
             if ended.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
                 self.record_refusal(address);
             }
             self.record_status(address, None);
-            let random = random::u32().unwrap_or(u32::MAX);
-            time::sleep(BACKOFF.jittered(failures, random)).await;
-            failures = failures.saturating_add(1);
+            backoff.sleep().await;
         }
     }
 
@@ -279,7 +277,7 @@ impl Peers {
     }
 
     /// Connects to a peer and receives its status until the connection fails.
-    async fn receive_status(&self, address: SocketAddr, failures: &mut u32) -> io::Result<()> {
+    async fn receive_status(&self, address: SocketAddr, backoff: &mut Backoff) -> io::Result<()> {
         let connecting = infinicache_socket::connect_to(address, Keepalive::INTERNAL, &|_| Ok(()));
         let mut stream = time::timeout(TIMEOUT, connecting).await??;
         let nonce = format!("{:016x}", random::u64().map_err(io::Error::other)?);
@@ -303,7 +301,7 @@ impl Peers {
             if sequence == 0 && status.id != self.0.own {
                 info!(%address, id = %status.id, "connected to peer");
             }
-            *failures = 0;
+            backoff.reset();
             self.record_status(address, Some(status));
         }
         Ok(())

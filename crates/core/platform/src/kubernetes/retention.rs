@@ -30,18 +30,18 @@ impl ClusterWatcher {
     ///
     /// It knows the pods from a clone of this watcher, which must [`run`](Self::run).
     pub async fn end_retention(self, is_unneeded: impl Fn() -> bool + Send + Sync) {
-        let mut failures = 0;
+        let mut backoff = INTERVALS;
         loop {
-            time::sleep(INTERVALS.wait(failures)).await;
+            time::sleep(backoff.delay()).await;
             match self.stop_inactive(&is_unneeded).await {
-                Ok(()) => failures = 0,
+                Ok(()) => backoff.reset(),
                 Err(error) => {
                     warn!(
                         error = %chain(&error),
                         "cannot stop the nodes of an empty cache early: the proxy's Role must \
                          grant list on revisions and patch on deployments/scale"
                     );
-                    failures = failures.saturating_add(1);
+                    backoff.record_failure();
                 }
             }
         }

@@ -23,8 +23,9 @@ use super::cluster::ResourceKind;
 /// goes unnoticed.
 const WATCH_SECONDS: u32 = 60;
 
-/// The backoff after a failure.
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
+/// The backoff after a failure. Jitter keeps a cluster's watchers from all retrying at the same time.
+const BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(500), Duration::from_secs(30)).with_jitter();
 
 /// The backoff resets after this long without a failure.
 const BACKOFF_RESET: Duration = Duration::from_mins(2);
@@ -37,7 +38,13 @@ pub(super) fn events<F: Fn(&'static str) + Clone + Send>(
     failed: F,
 ) -> impl Stream<Item = Event<DynamicObject>> + Send + use<F> {
     let config = Config::default().labels(selector).timeout(WATCH_SECONDS);
-    let watching = (watcher(api, config).boxed(), Failures::default());
+    let watching = (
+        watcher(api, config).boxed(),
+        Failures {
+            backoff: BACKOFF,
+            last: None,
+        },
+    );
     futures_util::stream::unfold(watching, move |(mut events, mut failures)| {
         let failed = failed.clone();
         async move {
@@ -46,7 +53,7 @@ pub(super) fn events<F: Fn(&'static str) + Clone + Send>(
                     Ok(event) => {
                         // `Init` precedes the list request, so it does not indicate success.
                         if !matches!(event, Event::Init) {
-                            failures.count = 0;
+                            failures.backoff.reset();
                         }
                         return Some((event, (events, failures)));
                     }
@@ -63,9 +70,9 @@ pub(super) fn events<F: Fn(&'static str) + Clone + Send>(
 }
 
 /// The backoff state for consecutive failures.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Failures {
-    count: u32,
+    backoff: Backoff,
     last: Option<Instant>,
 }
 
@@ -73,13 +80,10 @@ impl Failures {
     /// Records a failure and returns how long to wait.
     fn wait(&mut self, now: Instant) -> Duration {
         if self.last.is_some_and(|last| now > last + BACKOFF_RESET) {
-            self.count = 0;
+            self.backoff.reset();
         }
         self.last = Some(now);
-        // Jitter keeps a cluster's watchers from all retrying at the same time.
-        let wait = BACKOFF.jittered(self.count, getrandom::u32().unwrap_or(0));
-        self.count = self.count.saturating_add(1);
-        wait
+        self.backoff.next_delay()
     }
 }
 

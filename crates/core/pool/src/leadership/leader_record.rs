@@ -19,7 +19,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use infinicache_host::{backoff::Backoff, clock, fail_point, random};
+use infinicache_host::{backoff::Backoff, clock, fail_point};
 use infinicache_membership::Epoch;
 use infinicache_platform::witness::{BacklogMark, Electorate, Record, Revision, Witness};
 use infinicache_wire::{RunId, ViewId};
@@ -50,7 +50,8 @@ const WITNESS_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The backoff between attempts to reach the witness.
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
+const BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(50), Duration::from_secs(1)).with_jitter();
 
 /// This leader's record at the witness.
 #[derive(Debug)]
@@ -302,10 +303,10 @@ impl LeaderRecord {
 
     /// Like [`Self::confirms_empty_pool`], but retries until the witness replies.
     pub async fn confirms_empty_pool_eventually(&self) -> bool {
-        let mut failures = 0;
+        let mut backoff = BACKOFF;
         while let Err(error) = self.read().await {
             warn!(%error, "cannot read the witness; retrying before any node is woken");
-            back_off(&mut failures).await;
+            backoff.sleep().await;
         }
         let last = self.last();
         last.as_ref()
@@ -341,7 +342,7 @@ impl LeaderRecord {
         if self.is_acquired() {
             return Ok(());
         }
-        let mut failures = 0;
+        let mut backoff = BACKOFF;
         while clock::now() < until {
             let writing = time::timeout_at(until.into(), self.write(Electorate::Members, lease));
             match writing.await.map_err(io::Error::from).flatten() {
@@ -356,7 +357,7 @@ impl LeaderRecord {
                         return Err(StepDown::OtherLeader);
                     }
                 }
-                Err(_) => back_off(&mut failures).await,
+                Err(_) => backoff.sleep().await,
             }
         }
         warn!("cannot write to the witness; leading with the members' lease only");
@@ -365,10 +366,10 @@ impl LeaderRecord {
 
     /// Registers a leader without members, once the existing record has expired.
     async fn acquire_without_members(&self) -> Result<(), StepDown> {
-        let mut failures = 0;
+        let mut backoff = BACKOFF;
         while let Err(error) = self.read().await {
             warn!(%error, "cannot read the witness, which is required to lead without members; retrying");
-            back_off(&mut failures).await;
+            backoff.sleep().await;
         }
         loop {
             let last = self.last().clone();
@@ -388,9 +389,9 @@ impl LeaderRecord {
             };
             match outcome {
                 Ok(false) if left.is_zero() => return Ok(()),
-                Ok(false) => failures = 0,
+                Ok(false) => backoff.reset(),
                 Ok(true) => return Err(StepDown::OtherLeader),
-                Err(_) => back_off(&mut failures).await,
+                Err(_) => backoff.sleep().await,
             }
         }
     }
@@ -398,7 +399,8 @@ impl LeaderRecord {
     /// Rewrites the record periodically and whenever the electorate or the mark changes. Returns when this
     /// leader resigns, or steps down because another has written the record.
     pub async fn maintain(&self) {
-        let (lease, mut failures) = (self.witness.lease(), 0);
+        let lease = self.witness.lease();
+        let mut backoff = BACKOFF;
         let mut changes = self.membership.changes();
         loop {
             changes.mark_unchanged();
@@ -417,21 +419,21 @@ impl LeaderRecord {
                 let was_acquired = self.is_acquired();
                 match self.write(wanted.electorate, lease).await {
                     Ok(true) => {
-                        failures = 0;
+                        backoff.reset();
                         self.membership.after_write(wanted);
                     }
                     Ok(false) if !was_acquired && self.may_acquire_late(wanted) => {
-                        back_off(&mut failures).await;
+                        backoff.sleep().await;
                     }
                     Ok(false) => {
                         info!("another leader has written to the witness; stepping down");
                         return self.termination.end(StepDown::OtherLeader);
                     }
                     Err(error) => {
-                        if failures == 0 {
+                        if backoff.failures() == 0 {
                             warn!(%error, "cannot write to the witness; retrying");
                         }
-                        back_off(&mut failures).await;
+                        backoff.sleep().await;
                     }
                 }
             } else {
@@ -497,10 +499,4 @@ impl LeaderRecord {
             warn!(%error, "cannot record the resignation at the witness");
         }
     }
-}
-
-async fn back_off(failures: &mut u32) {
-    let random = random::u32().unwrap_or(u32::MAX);
-    time::sleep(BACKOFF.jittered(*failures, random)).await;
-    *failures = failures.saturating_add(1);
 }

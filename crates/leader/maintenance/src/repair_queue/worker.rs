@@ -19,8 +19,7 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_
 pub(crate) struct Worker {
     queue: Arc<RepairQueue>,
     kind: Damage,
-    /// The number of consecutive failures.
-    failures: u32,
+    backoff: Backoff,
     not_before: Instant,
 }
 
@@ -29,7 +28,7 @@ impl Worker {
         Self {
             queue,
             kind,
-            failures: 0,
+            backoff: BACKOFF,
             not_before: Instant::now(),
         }
     }
@@ -42,14 +41,13 @@ impl Worker {
 
     /// Records that an object was processed or no longer exists.
     pub(crate) fn done(&mut self, object: &Arc<Object>) {
-        self.failures = 0;
+        self.backoff.reset();
         self.queue.done(object, self.kind);
     }
 
     /// Records that processing an object failed, and schedules a retry.
     pub(crate) fn failed(&mut self, object: &Arc<Object>, error: &Error) {
-        self.not_before = Instant::now() + BACKOFF.wait(self.failures);
-        self.failures = self.failures.saturating_add(1);
+        self.not_before = Instant::now() + self.backoff.next_delay();
         self.queue.failed(object, self.kind, error);
     }
 }

@@ -88,9 +88,9 @@ fn drop_values_without(cache: &Objects, extent: &Extent) -> bool {
 /// Merges values that have not received a new piece for a while.
 async fn merge(cache: &Objects) {
     let metadata = &cache.shared.metadata;
-    let mut failures = 0;
+    let mut backoff = MERGE_PAUSE;
     loop {
-        time::sleep(MERGE_PAUSE.wait(failures)).await;
+        time::sleep(backoff.delay()).await;
         metadata.uploads.sweep();
         let mut has_failed = false;
         for list in metadata.extents.growing() {
@@ -105,6 +105,10 @@ async fn merge(cache: &Objects) {
                 has_failed = true;
             }
         }
-        failures = if has_failed { failures + 1 } else { 0 };
+        if has_failed {
+            backoff.record_failure();
+        } else {
+            backoff.reset();
+        }
     }
 }

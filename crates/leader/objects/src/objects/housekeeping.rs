@@ -190,20 +190,20 @@ async fn handle_pool_events(cache: Objects) {
 
 /// Deletes the values that asynchronous flushes have hidden. Never returns.
 async fn finish_flushes(cache: Objects) {
-    let mut failures = 0;
+    let mut backoff = FLUSH_PAUSE;
     loop {
-        time::sleep(clock::until_tick(FLUSH_PAUSE.wait(failures))).await;
+        time::sleep(clock::until_tick(backoff.delay())).await;
         if cache.shared.metadata.catalog.flushes().is_empty() || cache.check_open().is_err() {
             continue;
         }
         stall_point("finish_flushes").await;
-        failures = match cache.finish_flushes().await {
-            Ok(()) => 0,
+        match cache.finish_flushes().await {
+            Ok(()) => backoff.reset(),
             Err(error) => {
                 warn!(event = "flush_incomplete", %error, "cannot delete flushed values; retrying");
-                failures + 1
+                backoff.record_failure();
             }
-        };
+        }
     }
 }
 

@@ -8,7 +8,7 @@ use std::{
 };
 
 use infinicache_engine::Error;
-use infinicache_host::clock;
+use infinicache_host::{backoff::Backoff, clock};
 use infinicache_keys::{role::Role, tenant::Prefix};
 use infinicache_pool::Member;
 use infinicache_wire::{MemberId, footprint::MAX_KEY_LEN_ON_DISK};
@@ -43,8 +43,8 @@ use crate::{
 /// How long a write waits for space that is being freed, or that is temporarily not evictable.
 const CAPACITY_DEADLINE: Duration = Duration::from_secs(1);
 
-/// The initial backoff before a write checks again for evictable values. It doubles each time.
-const FIRST_CAPACITY_PAUSE: Duration = Duration::from_millis(5);
+/// The backoff before a write checks again for evictable values. Only its deadline limits it.
+const CAPACITY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::MAX);
 
 /// The maximum number of values with an overdue backup that one write passes over.
 ///
@@ -386,7 +386,7 @@ impl Reservations {
     ) -> Result<T, Error> {
         let mut began = clock::now();
         let mut deadline = began + CAPACITY_DEADLINE;
-        let mut pause = FIRST_CAPACITY_PAUSE;
+        let mut backoff = CAPACITY_BACKOFF;
         loop {
             let insufficient = match attempt()? {
                 Ok(done) => return Ok(done),
@@ -428,8 +428,7 @@ impl Reservations {
                             .blocked
                             .notify_waiters();
                     }
-                    time::sleep(pause).await;
-                    pause *= 2;
+                    backoff.sleep().await;
                 }
                 Outlook::Uncertain | Outlook::None => {
                     if !insufficient.is_harmless {

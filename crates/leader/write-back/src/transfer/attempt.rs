@@ -9,7 +9,7 @@ use super::{
     confirm::Unconfirmed,
     content::{Content, Request},
     parts::{PART_BYTES, Upload},
-    state::{MAX_RETRIES, Target, Transfer, pause},
+    state::{MAX_RETRIES, RETRY, Target, Transfer},
 };
 use crate::backlog::queue::{Queue, State};
 
@@ -39,12 +39,12 @@ impl Transfer {
             .get(self.key.sequence)
             .is_some_and(|entry| entry.is_in_doubt);
         let mut unconfirmed = Unconfirmed::new(is_in_doubt);
-        let mut failures = 0;
+        let mut backoff = RETRY;
         loop {
             let Some((source, name)) = self.cache.writable_origin(&self.key.owner) else {
                 let text = "the bucket was removed or renamed, or no longer has an origin that accepts writes; restore it under this name";
                 self.update(|entry| entry.failure = Some(text.into()));
-                pause(&mut failures).await;
+                backoff.sleep().await;
                 continue;
             };
             let target = Target {
@@ -73,14 +73,14 @@ impl Transfer {
                 UploadError::NoUpload(_) | UploadError::Contended(_) => true,
                 // The fault may lie in this upload, but a new one sends every byte again.
                 UploadError::Rejected(_) | UploadError::Failed(_) => {
-                    failures >= MAX_RETRIES && failures.is_power_of_two()
+                    backoff.failures() >= MAX_RETRIES && backoff.failures().is_power_of_two()
                 }
                 _ => false,
             };
             if must_restart && let Some(broken) = upload.take() {
                 broken.abort().await;
             }
-            pause(&mut failures).await;
+            backoff.sleep().await;
         }
     }
 

@@ -12,7 +12,7 @@ use infinicache_wire::{control::StoredExtent, transfers::Task};
 use super::{
     progress::Step,
     sources::{COPY_RETRIES, CopySources},
-    state::{Target, Transfer},
+    state::{RETRY, Target, Transfer},
 };
 
 /// The size of a part, unless an object would have more than [`MAX_PARTS`].
@@ -131,12 +131,12 @@ impl Transfer {
         number: u16,
         range: &Range<u64>,
     ) -> Result<Option<String>, UploadError> {
-        let mut failures = 0;
+        let mut backoff = RETRY;
         while let Some((source, range)) = sources.of_range(range) {
             match origin.copy_part(name, id, number, source, range).await {
                 Ok(etag) => return Ok(Some(etag)),
-                Err(error) if error.is_transient() && failures < COPY_RETRIES => {
-                    self.back_off(error, &mut failures).await?;
+                Err(error) if error.is_transient() && backoff.failures() < COPY_RETRIES => {
+                    self.back_off(error, &mut backoff).await?;
                 }
                 Err(error) => sources.give_up(error)?,
             }
@@ -214,7 +214,7 @@ impl Transfer {
             self.read(range.clone())
         })
         .await?;
-        let mut failures = 0;
+        let mut backoff = RETRY;
         loop {
             let body = part.open(self.on_sent(range.start))?;
             match origin
@@ -225,7 +225,7 @@ impl Transfer {
                     permit.succeed(length);
                     return Ok(etag);
                 }
-                Err(error) => self.back_off(error, &mut failures).await?,
+                Err(error) => self.back_off(error, &mut backoff).await?,
             }
         }
     }

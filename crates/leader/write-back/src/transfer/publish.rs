@@ -11,7 +11,7 @@ use super::{
     confirm::Unconfirmed,
     content::Request,
     sources::COPY_RETRIES,
-    state::{Target, Transfer, clear_failure, pause},
+    state::{RETRY, Target, Transfer, clear_failure},
 };
 
 impl Transfer {
@@ -42,7 +42,7 @@ impl Transfer {
 
         let is_copy = matches!(request.publication, Publication::Copy(..));
         let mut fallback = None;
-        let mut failures = 0;
+        let mut backoff = RETRY;
         if let Some(etag) = self
             .confirm(target, &request, &current, unconfirmed)
             .boxed()
@@ -92,14 +92,14 @@ impl Transfer {
                     return Err(error);
                 }
                 UploadError::Conflict if holds => {
-                    pause(&mut failures).await;
-                    if failures > 1 {
+                    backoff.sleep().await;
+                    if backoff.failures() > 1 {
                         fallback = Some(Form::Omitted);
                     }
                 }
-                UploadError::Contended(_) if failures > 0 => return Err(error),
-                _ if is_copy && failures >= COPY_RETRIES => return Err(error),
-                _ => self.back_off(error, &mut failures).await?,
+                UploadError::Contended(_) if backoff.failures() > 0 => return Err(error),
+                _ if is_copy && backoff.failures() >= COPY_RETRIES => return Err(error),
+                _ => self.back_off(error, &mut backoff).await?,
             }
         }
     }

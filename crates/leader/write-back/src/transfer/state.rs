@@ -5,10 +5,10 @@ use std::{
     time::Duration,
 };
 
-use infinicache_host::{backoff::Backoff, fail_point, random};
+use infinicache_host::{backoff::Backoff, fail_point};
 use infinicache_origin::{Origin, UploadError};
 use infinicache_read_through::OriginSource;
-use tokio::{sync::Mutex, time};
+use tokio::sync::Mutex;
 use tracing::debug;
 
 use super::{conditions::ConditionForms, progress::Progress};
@@ -21,7 +21,8 @@ use crate::{
     write_back::WriteBack,
 };
 
-const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
+pub(super) const RETRY: Backoff =
+    Backoff::new(Duration::from_millis(100), Duration::from_secs(5)).with_jitter();
 
 /// How often a request is repeated before the next attempt begins, with the current policy.
 pub(super) const MAX_RETRIES: u32 = 12;
@@ -66,15 +67,15 @@ impl Transfer {
     pub(super) async fn back_off(
         &self,
         error: UploadError,
-        failures: &mut u32,
+        backoff: &mut Backoff,
     ) -> Result<(), UploadError> {
-        if *failures >= MAX_RETRIES
+        if backoff.failures() >= MAX_RETRIES
             || !(error.is_transient() || matches!(error, UploadError::Conflict))
         {
             return Err(error);
         }
         self.record_failure(&error);
-        pause(failures).await;
+        backoff.sleep().await;
         Ok(())
     }
 
@@ -121,9 +122,4 @@ impl Transfer {
 pub(super) fn clear_failure(entry: &mut Entry) {
     entry.failure = None;
     entry.is_rejected = false;
-}
-
-pub(super) async fn pause(failures: &mut u32) {
-    time::sleep(RETRY.jittered(*failures, random::u32().unwrap_or(0))).await;
-    *failures = failures.saturating_add(1);
 }

@@ -11,9 +11,8 @@ use futures_util::{
 };
 use http::{HeaderMap, Method, Response};
 use hyper::body::Frame;
-use infinicache_host::{backoff::Backoff, clock, random};
+use infinicache_host::{backoff::Backoff, clock};
 use infinicache_origin::{ForwardRequest, xml};
-use tokio::time;
 
 use crate::{
     error::{Result, S3Error},
@@ -22,12 +21,14 @@ use crate::{
 
 pub(crate) type Frames = BoxStream<'static, io::Result<Frame<Bytes>>>;
 
-const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
+const RETRY: Backoff =
+    Backoff::new(Duration::from_millis(100), Duration::from_secs(1)).with_jitter();
 
 /// Few, because clients repeat their own requests too.
 const MAX_RETRIES: u32 = 2;
 
-const THROTTLED_RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
+const THROTTLED_RETRY: Backoff =
+    Backoff::new(Duration::from_millis(200), Duration::from_secs(10)).with_jitter();
 
 /// How long one request of a copy may be throttled. S3 can take minutes to scale.
 const MAX_THROTTLED: Duration = Duration::from_mins(15);
@@ -73,7 +74,7 @@ pub(crate) async fn forward(
     {
         return Ok(response);
     }
-    time::sleep(RETRY.jittered(0, random::u32().unwrap_or(0))).await;
+    RETRY.after(0).sleep().await;
     Ok(send(body()).await?)
 }
 
@@ -84,14 +85,15 @@ pub(crate) async fn forward(
 pub(crate) async fn with_retries<T, F: Future<Output = Result<T>>>(
     request: impl Fn() -> F,
 ) -> Result<T> {
-    for failures in 0..MAX_RETRIES {
+    let mut backoff = RETRY;
+    for _ in 0..MAX_RETRIES {
         match request().await {
             Err(error)
                 if matches!(error.status().as_u16(), 500 | 502..=504)
                     && error.code != S3Error::SLOW_DOWN.code => {}
             result => return result,
         }
-        time::sleep(RETRY.jittered(failures, random::u32().unwrap_or(0))).await;
+        backoff.sleep().await;
     }
     request().await
 }
@@ -108,13 +110,12 @@ pub(crate) async fn despite_throttling<T, F: Future<Output = Result<T>>>(
         error.code == S3Error::SLOW_DOWN.code
             || matches!(error.status().as_u16(), 429 | 503) && key.origin.is_throttling()
     };
-    let mut pauses = 0;
+    let mut backoff = THROTTLED_RETRY;
     loop {
         match request().await {
             Err(error) if is_throttled(&error) && clock::now() < deadline => {}
             result => return result,
         }
-        time::sleep(THROTTLED_RETRY.jittered(pauses, random::u32().unwrap_or(0))).await;
-        pauses += 1;
+        backoff.sleep().await;
     }
 }

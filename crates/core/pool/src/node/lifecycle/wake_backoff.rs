@@ -52,8 +52,8 @@ impl WakeBackoff {
             WakeFailure::OtherLeader => 1,
             _ => self.failures,
         };
-        let backoff = Backoff::new(self.first, MAX_BACKOFF);
-        self.retry_at = Some(now + backoff.jittered(doublings, self.random_bits()));
+        let mut backoff = Backoff::new(self.first, MAX_BACKOFF).after(doublings);
+        self.retry_at = Some(now + backoff.next_jittered(self.random_bits()));
         self.failures = self.failures.saturating_add(1);
         self.failure = Some(failure);
     }
