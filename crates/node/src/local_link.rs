@@ -9,28 +9,34 @@ use crate::{instance::Instance, store::on_disk};
 
 /// A link to a node in this process. Clones refer to the same node.
 #[derive(Clone, Debug)]
-pub struct LocalLink(Arc<Instance>);
+pub struct LocalLink {
+    instance: Arc<Instance>,
+}
 
 impl LocalLink {
     pub(crate) fn new(instance: Arc<Instance>) -> Self {
-        Self(instance)
+        Self { instance }
     }
 
     /// Returns the ID that distinguishes this process from other instances of the node.
     pub fn instance(&self) -> InstanceId {
-        self.0.identity.instance
+        self.instance.identity.instance
     }
 
     /// Returns whether a successor would have to wait for a lease of the leader with `epoch`.
     pub fn has_lease_of(&self, epoch: u64) -> bool {
-        self.0.service.acceptor().has_lease_of(epoch, clock::now())
+        self.instance
+            .service
+            .acceptor()
+            .has_lease_of(epoch, clock::now())
     }
 
     /// Executes a request as if it came from the proxy. Disk reads block the calling thread, and
     /// nothing is written to disk.
     pub fn call(&self, request: Request) -> Reply {
         if let Request::Get { chunk, unit, .. } = request
-            && let Some((unit, checksum)) = on_disk::get(&self.0.service.store(), chunk, unit)
+            && let Some((unit, checksum)) =
+                on_disk::get(&self.instance.service.store(), chunk, unit)
             && let Ok(bytes) = unit.read_blocking()
         {
             return Reply::Done {
@@ -38,6 +44,6 @@ impl LocalLink {
                 checksum,
             };
         }
-        self.0.service.handle(clock::now(), request)
+        self.instance.service.handle(clock::now(), request)
     }
 }

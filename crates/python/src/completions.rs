@@ -23,7 +23,9 @@ struct Queue {
 
 /// A queue of ended operations, with a descriptor that is readable while it has entries.
 #[pyclass(frozen, module = "infinicache._native")]
-pub(crate) struct Completions(Arc<Queue>);
+pub(crate) struct Completions {
+    queue: Arc<Queue>,
+}
 
 #[pymethods]
 impl Completions {
@@ -32,21 +34,22 @@ impl Completions {
         let (reader, writer) = UnixStream::pair()?;
         reader.set_nonblocking(true)?;
         writer.set_nonblocking(true)?;
-        Ok(Self(Arc::new(Queue {
+        let queue = Arc::new(Queue {
             tokens: Mutex::default(),
             reader,
             writer,
-        })))
+        });
+        Ok(Self { queue })
     }
 
     fn fileno(&self) -> RawFd {
-        self.0.reader.as_raw_fd()
+        self.queue.reader.as_raw_fd()
     }
 
     /// Queues `token` when `operation` has ended.
     fn watch(&self, py: Python<'_>, operation: &mut Operation, token: u64) -> PyResult<()> {
         let mut ended = operation.ended()?;
-        let queue = self.0.clone();
+        let queue = self.queue.clone();
         runtime(py)?.spawn(async move {
             let _ = ended.changed().await;
             queue.tokens.lock().push(token);
@@ -59,7 +62,7 @@ impl Completions {
     /// Removes and returns the queued tokens.
     fn take(&self) -> Vec<u64> {
         // In the other order, a token could stay queued without a byte to announce it.
-        let _ = (&self.0.reader).read(&mut [0; 1024]);
-        mem::take(&mut self.0.tokens.lock())
+        let _ = (&self.queue.reader).read(&mut [0; 1024]);
+        mem::take(&mut self.queue.tokens.lock())
     }
 }

@@ -24,7 +24,9 @@ pub struct ShedRequest {
 
 /// The set of a process's client connections. Clones share the set.
 #[derive(Clone, Debug, Default)]
-pub struct Shedder(Arc<Shared>);
+pub struct Shedder {
+    shared: Arc<Shared>,
+}
 
 #[derive(Debug, Default)]
 struct Shared {
@@ -47,9 +49,9 @@ pub struct ClientSlot {
 impl Shedder {
     /// Counts a connection that was just accepted.
     pub fn enter(&self) -> ClientSlot {
-        self.0.clients.fetch_add(1, Relaxed);
+        self.shared.clients.fetch_add(1, Relaxed);
         ClientSlot {
-            shared: self.0.clone(),
+            shared: self.shared.clone(),
             accepted: clock::now(),
             progress: 0,
             idle_since: None,
@@ -58,23 +60,23 @@ impl Shedder {
 
     /// Returns the number of client connections.
     pub fn clients(&self) -> usize {
-        self.0.clients.load(Relaxed)
+        self.shared.clients.load(Relaxed)
     }
 
     /// Replaces the previous request. Connections only measure their idle time when a request
     /// arrives, so the caller must repeat it.
     pub fn request(&self, request: Option<ShedRequest>) {
         let count = request.as_ref().map_or(0, |it| it.count);
-        self.0.permits.store(count, Relaxed);
+        self.shared.permits.store(count, Relaxed);
         if count > 0 {
-            self.0.request.send_replace(request);
+            self.shared.request.send_replace(request);
         }
     }
 
     /// Returns a receiver that changes whenever idle connections should check
     /// [`ClientSlot::should_close`].
     pub fn requests(&self) -> watch::Receiver<Option<ShedRequest>> {
-        self.0.request.subscribe()
+        self.shared.request.subscribe()
     }
 }
 

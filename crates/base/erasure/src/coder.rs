@@ -19,7 +19,9 @@ const MAX_CACHED_CODERS: usize = 64;
 /// polynomial 0x11d, and its output is identical to that of Go's klauspost/reedsolomon. Cloning is
 /// cheap, and so is creating a coder for a code that the process has used before.
 #[derive(Clone, Debug)]
-pub struct Coder(Arc<CoderInner>);
+pub struct Coder {
+    inner: Arc<CoderInner>,
+}
 
 #[derive(Debug)]
 struct CoderInner {
@@ -67,17 +69,18 @@ impl Coder {
             rows
         });
         let parity = Matrix::new(code.data(), rows.iter().map(Vec::as_slice));
-        Self(Arc::new(CoderInner {
+        let inner = Arc::new(CoderInner {
             code,
             kernel,
             parity,
             solver,
-        }))
+        });
+        Self { inner }
     }
 
     /// Returns the code.
     pub fn code(&self) -> Code {
-        self.0.code
+        self.inner.code
     }
 
     /// Computes all parity units of a stripe.
@@ -94,7 +97,7 @@ impl Coder {
             parity.iter().all(|unit| unit.len() == longest),
             "parity units must be as long as the longest data unit"
         );
-        self.0.parity.apply(self.0.kernel, data, parity);
+        self.inner.parity.apply(self.inner.kernel, data, parity);
     }
 
     /// Returns all parity units of a stripe in new buffers.
@@ -107,7 +110,7 @@ impl Coder {
     pub fn parity(&self, data: &[&[u8]]) -> Vec<Vec<u8>> {
         let longest = data.iter().map(|unit| unit.len()).max().unwrap_or(0);
         let lengths = vec![longest; self.code().parity()];
-        self.0.parity.product(self.0.kernel, data, &lengths)
+        self.inner.parity.product(self.inner.kernel, data, &lengths)
     }
 
     /// Prepares to rebuild the chunks `missing` from the chunks `have`, for all stripes of an
@@ -144,7 +147,12 @@ impl Coder {
             });
         };
         let matrix = self.solve(have, missing);
-        Ok(Reconstruction::new(have, missing, matrix, self.0.kernel))
+        Ok(Reconstruction::new(
+            have,
+            missing,
+            matrix,
+            self.inner.kernel,
+        ))
     }
 
     /// Returns the matrix that maps the units of `have` to those of `missing`.
@@ -155,7 +163,7 @@ impl Coder {
         for (&chunk, unit) in have.iter().zip(Matrix::identity(have.len())) {
             chunks[chunk] = Some(unit);
         }
-        if let Some(solver) = &self.0.solver {
+        if let Some(solver) = &self.inner.solver {
             solver
                 .reconstruct(&mut chunks)
                 .expect("any k chunks determine the others");
@@ -180,7 +188,12 @@ mod tests {
 
     #[test]
     fn parity_matrix_is_pinned() {
-        let rows: Vec<_> = coder("10+2").0.parity.rows().map(<[u8]>::to_vec).collect();
+        let rows: Vec<_> = coder("10+2")
+            .inner
+            .parity
+            .rows()
+            .map(<[u8]>::to_vec)
+            .collect();
         let golden = [
             [0x81, 0x96, 0xaf, 0xb8, 0xd2, 0xc4, 0xfe, 0xe8, 0x03, 0x02],
             [0x96, 0x81, 0xb8, 0xaf, 0xc4, 0xd2, 0xe8, 0xfe, 0x02, 0x03],
@@ -192,7 +205,7 @@ mod tests {
     fn coders_are_cached() {
         let _guard = CACHE_TEST.lock();
         // No other test uses this code: concurrent first uses can each create a coder.
-        assert!(Arc::ptr_eq(&coder("9+3").0, &coder("9+3").0));
+        assert!(Arc::ptr_eq(&coder("9+3").inner, &coder("9+3").inner));
     }
 
     #[test]

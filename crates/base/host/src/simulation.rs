@@ -182,7 +182,9 @@ fn weight(point: &'static str) -> u64 {
 
 /// A guard that blocks a process's tasks at a stall point until it is dropped.
 #[derive(Debug)]
-pub struct Barrier(Arc<Gate>);
+pub struct Barrier {
+    gate: Arc<Gate>,
+}
 
 #[derive(Debug)]
 struct Gate {
@@ -207,17 +209,17 @@ impl Barrier {
             let world = world.as_mut().expect("called outside a simulation");
             world.barriers.push(gate.clone());
         });
-        Self(gate)
+        Self { gate }
     }
 
     /// Releases one task.
     pub fn pass_one(&self) {
-        self.0.passage.add_permits(1);
+        self.gate.passage.add_permits(1);
     }
 
     /// Waits until the next task arrives at the barrier.
     pub async fn reached(&self) {
-        let come = self.0.arrivals.acquire().await;
+        let come = self.gate.arrivals.acquire().await;
         come.expect("the arrivals semaphore is never closed")
             .forget();
     }
@@ -225,10 +227,10 @@ impl Barrier {
 
 impl Drop for Barrier {
     fn drop(&mut self) {
-        self.0.passage.close();
+        self.gate.passage.close();
         WORLD.with_borrow_mut(|world| {
             if let Some(world) = world {
-                world.barriers.retain(|it| !Arc::ptr_eq(it, &self.0));
+                world.barriers.retain(|it| !Arc::ptr_eq(it, &self.gate));
             }
         });
     }
@@ -309,7 +311,7 @@ pub fn elapsed() -> Option<Duration> {
 /// Returns the current process's wall clock, including its skew.
 pub(crate) fn unix_ms() -> Option<u64> {
     let elapsed = elapsed()?.as_millis() as u64;
-    let skew = Process::current().map_or(0, |it| it.0.skew_ms);
+    let skew = Process::current().map_or(0, |it| it.inner.skew_ms);
     Some((START_UNIX_MS + elapsed).saturating_add_signed(skew))
 }
 
@@ -347,7 +349,9 @@ pub(crate) fn spawn<T: Send + 'static>(future: BoxFuture<'static, T>) -> JoinHan
 
 /// A simulated process, which owns tasks, sockets and a wall clock.
 #[derive(Clone)]
-pub struct Process(Arc<Inner>);
+pub struct Process {
+    inner: Arc<Inner>,
+}
 
 struct Inner {
     name: String,
@@ -370,31 +374,34 @@ struct ProcessState {
 
 impl fmt::Debug for Process {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(&self.0.name)
+        out.write_str(&self.inner.name)
     }
 }
 
 impl Process {
     /// Creates a process at `address` whose wall clock is `skew_ms` ahead.
     pub fn new(name: String, address: IpAddr, skew_ms: i64) -> Self {
-        Self(Arc::new(Inner {
+        let inner = Arc::new(Inner {
             name,
             address,
             skew_ms,
             parent: None,
             state: Mutex::default(),
-        }))
+        });
+        Self { inner }
     }
 
     /// Creates a subprocess. It can be killed on its own, and freezes and dies with its parent.
     pub fn subprocess(&self, name: &str) -> Self {
-        let part = Self(Arc::new(Inner {
-            name: format!("{}, {name}", self.0.name),
-            address: self.0.address,
-            skew_ms: self.0.skew_ms,
-            parent: Some(self.clone()),
-            state: Mutex::default(),
-        }));
+        let part = Self {
+            inner: Arc::new(Inner {
+                name: format!("{}, {name}", self.inner.name),
+                address: self.inner.address,
+                skew_ms: self.inner.skew_ms,
+                parent: Some(self.clone()),
+                state: Mutex::default(),
+            }),
+        };
         let mut state = self.state();
         state.children.retain(|part| !part.state().is_dead);
         state.children.push(part.clone());
@@ -403,7 +410,7 @@ impl Process {
 
     /// Returns the top-level process, which is `self` unless this is a subprocess.
     pub fn root(&self) -> &Self {
-        self.0.parent.as_ref().map_or(self, Self::root)
+        self.inner.parent.as_ref().map_or(self, Self::root)
     }
 
     /// Returns the process whose task this thread is polling.
@@ -413,16 +420,16 @@ impl Process {
 
     /// Returns the name used in logs.
     pub fn name(&self) -> &str {
-        &self.0.name
+        &self.inner.name
     }
 
     fn is(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.0, &other.0)
+        Arc::ptr_eq(&self.inner, &other.inner)
     }
 
     /// Returns the IP address of the process's sockets.
     pub fn address(&self) -> IpAddr {
-        self.0.address
+        self.inner.address
     }
 
     /// Spawns a task in this process.
@@ -484,7 +491,7 @@ impl Process {
     }
 
     fn state(&self) -> MutexGuard<'_, ProcessState> {
-        self.0.state.lock().expect("lock poisoned")
+        self.inner.state.lock().expect("lock poisoned")
     }
 }
 

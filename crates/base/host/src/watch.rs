@@ -14,13 +14,20 @@ use crate::sync::{Mutex, MutexGuard};
 
 #[derive(Debug)]
 struct Shared<T> {
-    /// The value, its version, and whether the sender has been dropped.
-    state: Mutex<(T, u64, bool)>,
+    state: Mutex<State<T>>,
     notify: Notify,
 }
 
+#[derive(Debug)]
+struct State<T> {
+    value: T,
+    version: u64,
+    /// True once the sender has been dropped.
+    is_closed: bool,
+}
+
 impl<T> Shared<T> {
-    fn state(&self) -> MutexGuard<'_, (T, u64, bool)> {
+    fn state(&self) -> MutexGuard<'_, State<T>> {
         // Each update is a single step, so poisoning can be ignored.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -28,7 +35,9 @@ impl<T> Shared<T> {
 
 /// The sending half of a watch channel.
 #[derive(Debug)]
-pub struct Sender<T>(Arc<Shared<T>>);
+pub struct Sender<T> {
+    shared: Arc<Shared<T>>,
+}
 
 /// The receiving half of a watch channel.
 #[derive(Debug)]
@@ -57,25 +66,30 @@ impl<T: Default + Clone> Default for Sender<T> {
 
 impl<T> Drop for Sender<T> {
     fn drop(&mut self) {
-        self.0.state().2 = true;
-        self.0.notify.notify_waiters();
+        self.shared.state().is_closed = true;
+        self.shared.notify.notify_waiters();
     }
 }
 
 impl<T: Clone> Sender<T> {
     /// Creates a sender without receivers.
     pub fn new(first: T) -> Self {
-        Self(Arc::new(Shared {
-            state: Mutex::new((first, 0, false)),
+        let shared = Arc::new(Shared {
+            state: Mutex::new(State {
+                value: first,
+                version: 0,
+                is_closed: false,
+            }),
             notify: Notify::new(),
-        }))
+        });
+        Self { shared }
     }
 
     /// Creates a receiver that has already seen the current value.
     pub fn subscribe(&self) -> Receiver<T> {
-        let seen = self.0.state().1;
+        let seen = self.shared.state().version;
         Receiver {
-            shared: self.0.clone(),
+            shared: self.shared.clone(),
             seen: AtomicU64::new(seen),
         }
     }
@@ -88,30 +102,30 @@ impl<T: Clone> Sender<T> {
     /// Modifies the value and notifies the receivers.
     pub fn send_modify(&self, change: impl FnOnce(&mut T)) {
         {
-            let mut state = self.0.state();
-            change(&mut state.0);
-            state.1 += 1;
+            let mut state = self.shared.state();
+            change(&mut state.value);
+            state.version += 1;
         }
-        self.0.notify.notify_waiters();
+        self.shared.notify.notify_waiters();
     }
 
     /// Calls `change`, and notifies the receivers only if it returns `true`. Returns that result.
     pub fn send_if_modified(&self, change: impl FnOnce(&mut T) -> bool) -> bool {
         let is_changed = {
-            let mut state = self.0.state();
-            let is_changed = change(&mut state.0);
-            state.1 += u64::from(is_changed);
+            let mut state = self.shared.state();
+            let is_changed = change(&mut state.value);
+            state.version += u64::from(is_changed);
             is_changed
         };
         if is_changed {
-            self.0.notify.notify_waiters();
+            self.shared.notify.notify_waiters();
         }
         is_changed
     }
 
     /// Returns a clone of the current value.
     pub fn borrow(&self) -> T {
-        self.0.state().0.clone()
+        self.shared.state().value.clone()
     }
 }
 
@@ -127,19 +141,19 @@ impl<T: Clone> Clone for Receiver<T> {
 impl<T: Clone> Receiver<T> {
     /// Returns a clone of the current value.
     pub fn borrow(&self) -> T {
-        self.shared.state().0.clone()
+        self.shared.state().value.clone()
     }
 
     /// Returns a clone of the current value, and marks it as seen.
     pub fn borrow_and_update(&mut self) -> T {
         let state = self.shared.state();
-        *self.seen.get_mut() = state.1;
-        state.0.clone()
+        *self.seen.get_mut() = state.version;
+        state.value.clone()
     }
 
     /// Marks the current value as seen.
     pub fn mark_unchanged(&mut self) {
-        *self.seen.get_mut() = self.shared.state().1;
+        *self.seen.get_mut() = self.shared.state().version;
     }
 
     /// Marks the current value as unseen.
@@ -160,11 +174,11 @@ impl<T: Clone> Receiver<T> {
         loop {
             let notified = self.shared.notify.notified();
             {
-                let (_, version, is_closed) = &*self.shared.state();
-                if self.seen.swap(*version, Relaxed) != *version {
+                let state = self.shared.state();
+                if self.seen.swap(state.version, Relaxed) != state.version {
                     return Ok(());
                 }
-                if *is_closed {
+                if state.is_closed {
                     return Err(Closed);
                 }
             }

@@ -179,6 +179,8 @@ pub enum Intent {
 }
 
 /// Inclusive offsets as in `GETRANGE`. Negative ones count from the end.
+///
+/// The fields have no names because the wire format is an array: first and last byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Offsets(pub i64, pub i64);
 

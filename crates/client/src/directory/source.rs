@@ -28,7 +28,9 @@ use crate::{
 ///
 /// Clones share their state.
 #[derive(Clone)]
-pub struct Source(Arc<Shared>);
+pub struct Source {
+    shared: Arc<Shared>,
+}
 
 struct Shared {
     /// The client of the gateway, or of the mirror.
@@ -94,24 +96,27 @@ impl Source {
                 (client.clone(), Place::Bucket { prefix, fallback })
             }
         };
-        Ok(Self(Arc::new(Shared {
+        let shared = Arc::new(Shared {
             client,
             place,
             has_scheme,
             options,
             is_on_fallback: AtomicBool::new(false),
             has_seen_change: AtomicBool::new(false),
-        })))
+        });
+        Ok(Self { shared })
     }
 
     /// Stops asking the cache, if there is a fallback. This suits a manifest that another process got from there.
     pub fn use_fallback(&self) {
-        self.0.is_on_fallback.store(self.has_fallback(), Relaxed);
+        self.shared
+            .is_on_fallback
+            .store(self.has_fallback(), Relaxed);
     }
 
     /// Returns whether a transfer has reached no node, so that its bytes had to pass through a gateway or mirror.
     pub fn found_nodes_unreachable(&self) -> bool {
-        self.0.client.bucket("").found_nodes_unreachable()
+        self.shared.client.bucket("").found_nodes_unreachable()
     }
 
     /// Returns a range of a file in a manifest, which must be within the file.
@@ -162,29 +167,29 @@ impl Source {
     }
 
     pub(super) fn place(&self) -> &Place {
-        &self.0.place
+        &self.shared.place
     }
 
     pub(super) fn has_scheme(&self) -> bool {
-        self.0.has_scheme
+        self.shared.has_scheme
     }
 
     pub(super) fn client(&self) -> &BucketClient {
-        &self.0.client
+        &self.shared.client
     }
 
     pub(super) fn patterns(&self) -> &Patterns {
-        &self.0.options.patterns
+        &self.shared.options.patterns
     }
 
     pub(super) fn report(&self, event: Event<'_>) {
-        (self.0.options.observer)(event);
+        (self.shared.options.observer)(event);
     }
 
     /// Returns the bucket and the key under which the cache has `path`.
     pub(super) fn locate<'a>(&self, path: &'a str) -> (Bucket, &'a str) {
         let (bucket, key) = path.split_once('/').unwrap_or((path, ""));
-        (self.0.client.bucket(bucket), key)
+        (self.shared.client.bucket(bucket), key)
     }
 
     /// Returns the ETag that a read must name. The files of a commit never change.
@@ -203,7 +208,7 @@ impl Source {
     }
 
     pub(super) fn is_on_fallback(&self) -> bool {
-        self.0.is_on_fallback.load(Relaxed)
+        self.shared.is_on_fallback.load(Relaxed)
     }
 
     /// Turns to the fallback after the cache has failed with `error`, or returns that. A refusal is final.
@@ -211,7 +216,7 @@ impl Source {
         if !is_outage(&error) || !self.has_fallback() {
             return Err(error);
         }
-        if !self.0.is_on_fallback.swap(true, Relaxed) {
+        if !self.shared.is_on_fallback.swap(true, Relaxed) {
             self.report(Event::Fallback(&error));
         }
         Ok(())
@@ -219,11 +224,11 @@ impl Source {
 
     /// Returns whether a file has been found to differ from its listing.
     pub(super) fn has_seen_change(&self) -> bool {
-        self.0.has_seen_change.load(Relaxed)
+        self.shared.has_seen_change.load(Relaxed)
     }
 
     pub(super) fn changed(&self, file: &FileEntry) -> Error {
-        self.0.has_seen_change.store(true, Relaxed);
+        self.shared.has_seen_change.store(true, Relaxed);
         let text = format!(
             "{:?} was replaced or deleted after it was listed",
             file.name

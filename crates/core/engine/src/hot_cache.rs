@@ -100,7 +100,9 @@ impl Weighter<StripeId, Entry> for Weight {
 
 /// A bounded cache of stripes. Clones share the same cache.
 #[derive(Clone)]
-pub struct HotCache(Arc<Shared>);
+pub struct HotCache {
+    shared: Arc<Shared>,
+}
 
 struct Shared {
     entries: Cache<StripeId, Entry, Weight, IdState>,
@@ -157,7 +159,7 @@ impl HotCache {
             .build()
             .expect("the options are in range");
         let lifecycle = DefaultLifecycle::default();
-        Self(Arc::new(Shared {
+        let shared = Arc::new(Shared {
             entries: Cache::with_options(options, Weight, IdState::default(), lifecycle),
             admission: Admission::new(capacity),
             flights: Flights::default(),
@@ -165,16 +167,17 @@ impl HotCache {
             hit_bytes: ShardedCounter::default(),
             miss_bytes: ShardedCounter::default(),
             inserted_bytes: AtomicU64::new(0),
-        }))
+        });
+        Self { shared }
     }
 
     /// Returns the current size and the counters.
     pub fn stats(&self) -> HotCacheStats {
         HotCacheStats {
-            bytes: self.0.entries.weight(),
-            capacity: self.0.capacity,
-            hit_bytes: self.0.hit_bytes.get(),
-            miss_bytes: self.0.miss_bytes.get(),
+            bytes: self.shared.entries.weight(),
+            capacity: self.shared.capacity,
+            hit_bytes: self.shared.hit_bytes.get(),
+            miss_bytes: self.shared.miss_bytes.get(),
         }
     }
 
@@ -192,7 +195,9 @@ impl HotCache {
 
     /// Returns whether any of a stripe is cached, without counting as an access.
     pub fn contains(&self, write: WriteId, stripe: u32) -> bool {
-        self.0.entries.contains_key(&StripeId::new(write, stripe))
+        self.shared
+            .entries
+            .contains_key(&StripeId::new(write, stripe))
     }
 
     /// Inserts a whole value of one stripe that was just written.
@@ -203,7 +208,7 @@ impl HotCache {
             start: 0,
             bytes: value,
         };
-        self.0.entries.insert(StripeId::new(write, 0), entry);
+        self.shared.entries.insert(StripeId::new(write, 0), entry);
     }
 
     /// Frees the entries of a value that will not be read again.
@@ -214,12 +219,12 @@ impl HotCache {
     }
 
     pub(crate) fn remove_stripe(&self, id: StripeId) {
-        self.0.entries.remove(&id);
+        self.shared.entries.remove(&id);
     }
 
     /// Returns `range` of a stripe if all of it is cached, and counts the hit.
     pub(crate) fn get_in_stripe(&self, id: StripeId, range: Range<usize>) -> Option<Hit> {
-        let Entry { start, mut bytes } = self.0.entries.get(&id)?;
+        let Entry { start, mut bytes } = self.shared.entries.get(&id)?;
         if range.start < start || range.end > start + bytes.len() {
             return None;
         }
@@ -232,11 +237,11 @@ impl HotCache {
     }
 
     pub(crate) fn count_hit(&self, bytes: usize) {
-        self.0.hit_bytes.add(bytes as u64);
+        self.shared.hit_bytes.add(bytes as u64);
     }
 
     pub(crate) fn count_miss(&self, bytes: usize) {
-        self.0.miss_bytes.add(bytes as u64);
+        self.shared.miss_bytes.add(bytes as u64);
     }
 
     /// Records that `range` of a stripe of a value of `size` bytes was not cached. Returns whether
@@ -244,15 +249,15 @@ impl HotCache {
     pub(crate) fn is_admitted(&self, id: StripeId, size: u64, range: Range<usize>) -> bool {
         let Shared {
             entries, capacity, ..
-        } = &*self.0;
+        } = &*self.shared;
         if *capacity == 0 || size <= SMALL_VALUE {
             return *capacity > 0;
         }
-        let hit = self.0.hit_bytes.get();
-        let inserted = self.0.inserted_bytes.load(Relaxed);
+        let hit = self.shared.hit_bytes.get();
+        let inserted = self.shared.inserted_bytes.load(Relaxed);
         let has_room = || entries.weight() + range.len() as u64 <= capacity / 100 * LOOP_PERCENT;
         match self
-            .0
+            .shared
             .admission
             .judge(id, range.clone(), size >= LARGE_VALUE, hit, inserted)
         {
@@ -270,7 +275,7 @@ impl HotCache {
 
     /// Extends `range` until it touches what is cached of the stripe, so that an insert joins them.
     pub(crate) fn with_gap(&self, id: StripeId, range: Range<usize>) -> Range<usize> {
-        match self.0.entries.peek(&id) {
+        match self.shared.entries.peek(&id) {
             Some(Entry { start, bytes }) => {
                 range.start.min(start + bytes.len())..range.end.max(start)
             }
@@ -284,14 +289,14 @@ impl HotCache {
     /// cheaper to send.
     pub(crate) fn insert(&self, id: StripeId, start: usize, units: &[Bytes]) {
         let end = start + units.iter().map(Bytes::len).sum::<usize>();
-        let cached = self.0.entries.peek(&id);
+        let cached = self.shared.entries.peek(&id);
         let (before, after) = cached
             .as_ref()
             .map(|it| it.around(start..end))
             .unwrap_or_default();
         let start = start - before.len();
         let length = end + after.len() - start;
-        if length as u64 > self.0.capacity / 2 {
+        if length as u64 > self.shared.capacity / 2 {
             return;
         }
         if let Some(zeros) = blank::bytes(length)
@@ -315,12 +320,14 @@ impl HotCache {
     }
 
     fn insert_bytes(&self, id: StripeId, start: usize, bytes: Bytes) {
-        self.0.inserted_bytes.fetch_add(bytes.len() as u64, Relaxed);
-        self.0.entries.insert(id, Entry { start, bytes });
+        self.shared
+            .inserted_bytes
+            .fetch_add(bytes.len() as u64, Relaxed);
+        self.shared.entries.insert(id, Entry { start, bytes });
     }
 
     pub(crate) fn flights(&self) -> &Flights {
-        &self.0.flights
+        &self.shared.flights
     }
 }
 

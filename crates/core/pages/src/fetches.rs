@@ -46,7 +46,9 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The page readers of a process. Clones share their fetches and their memory.
 #[derive(Clone, Debug)]
-pub struct Pages(Arc<Shared>);
+pub struct Pages {
+    shared: Arc<Shared>,
+}
 
 #[derive(Debug)]
 struct Shared {
@@ -75,7 +77,7 @@ pub struct LeaderPages(Arc<Mutex<Weak<Shared>>>);
 impl LeaderPages {
     /// Fills the slot until `pages` and its clones are dropped.
     pub fn set(&self, pages: &Pages) {
-        *self.0.lock() = Arc::downgrade(&pages.0);
+        *self.0.lock() = Arc::downgrade(&pages.shared);
     }
 }
 
@@ -98,18 +100,24 @@ impl Pages {
 
     /// Like [`Self::new`], but a page that `leader` has in memory is read there instead of relayed.
     pub fn with_leader(budget: Budget, leader: LeaderPages) -> Self {
-        Self(Arc::new(Shared {
+        let shared = Arc::new(Shared {
             memory: Memory::new(&budget),
             budget,
             flights: Mutex::default(),
             runs: Runs::default(),
             leader,
-        }))
+        });
+        Self { shared }
     }
 
     /// Announces a page that the caller will receive itself. Readers wait for it from now on.
     pub fn begin(&self, record: &Record, index: u64) -> Filling {
-        self.begin_part(self.0.flights.lock(), record, index, record.page(index))
+        self.begin_part(
+            self.shared.flights.lock(),
+            record,
+            index,
+            record.page(index),
+        )
     }
 
     /// Holds the pages of `range` that are in memory, for a reader that is about to start again.
@@ -120,21 +128,21 @@ impl Pages {
             .end
             .min(first + WINDOW + 1)
             .max(first);
-        let flights = self.0.flights.lock();
+        let flights = self.shared.flights.lock();
         let ahead = flights.range((record.id, first)..(record.id, end));
         HeldPages(ahead.filter_map(|it| it.1.upgrade()).collect())
     }
 
     pub(crate) fn budget(&self) -> &Budget {
-        &self.0.budget
+        &self.shared.budget
     }
 
     pub(crate) fn memory(&self) -> &Arc<Memory> {
-        &self.0.memory
+        &self.shared.memory
     }
 
     pub(crate) fn runs(&self) -> &Runs {
-        &self.0.runs
+        &self.shared.runs
     }
 
     /// Returns a flight that has, or will have, `range` of page `index`.
@@ -144,7 +152,7 @@ impl Pages {
         index: u64,
         range: &Range<u64>,
     ) -> Option<Arc<Flight>> {
-        covering(&self.0.flights.lock(), (record.id, index), range)
+        covering(&self.shared.flights.lock(), (record.id, index), range)
     }
 
     /// Returns the leader's flight for `range` of an origin's object, and a reservation for its bytes.
@@ -157,7 +165,8 @@ impl Pages {
         if !record.source().is_external() {
             return None;
         }
-        let leader = Self(self.0.leader.0.lock().upgrade()?);
+        let shared = self.shared.leader.0.lock().upgrade()?;
+        let leader = Self { shared };
         let flight = leader.join(record, record.page_of(range.start), range)?;
         let length = (range.end - range.start) as usize;
         Some((flight, self.budget().reserve_spare(length)?))
@@ -180,7 +189,7 @@ impl Pages {
         let first = range.start - (range.start - page.start) % block;
         let last = page.start + (range.end - page.start).next_multiple_of(block);
         // Without a lease, only this lock keeps two readers from starting the same fetch.
-        let flights = self.0.flights.lock();
+        let flights = self.shared.flights.lock();
         let (whole, split) = match &lease {
             None if let Some(flight) = covering(&flights, (record.id, index), &range) => {
                 return flight;
@@ -235,7 +244,7 @@ impl Pages {
     }
 
     fn forget(&self, id: (Version, u64), flight: &Weak<Flight>) {
-        let mut flights = self.0.flights.lock();
+        let mut flights = self.shared.flights.lock();
         if flights.get(&id).is_some_and(|it| it.ptr_eq(flight)) {
             flights.remove(&id);
         }

@@ -111,19 +111,22 @@ impl Drop for Share {
 }
 
 /// A guard that counts a waiting fetch.
-struct Waiting<'a>(&'a Memory, u64);
+struct Waiting<'a> {
+    memory: &'a Memory,
+    origin: u64,
+}
 
 impl<'a> Waiting<'a> {
     fn new(memory: &'a Memory, origin: u64) -> Self {
         let mut usage = memory.usage.lock();
         usage.origins.entry(origin).or_default().waiting += 1;
-        Self(memory, origin)
+        Self { memory, origin }
     }
 }
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        let mut usage = self.0.usage.lock();
-        usage.origins.entry(self.1).or_default().waiting -= 1;
+        let mut usage = self.memory.usage.lock();
+        usage.origins.entry(self.origin).or_default().waiting -= 1;
     }
 }

@@ -30,7 +30,9 @@ use crate::{
 
 /// A handle to the pool and its components. Clones share the same pool.
 #[derive(Clone, Debug)]
-pub struct Nodes(Arc<PoolParts>);
+pub struct Nodes {
+    parts: Arc<PoolParts>,
+}
 
 #[derive(Debug)]
 struct PoolParts {
@@ -53,7 +55,7 @@ impl Nodes {
         let observer = shared.observer(&actions);
         let termination = Arc::<Termination>::default();
         let leader_record = shared.leader_record(&termination);
-        Self(Arc::new(PoolParts {
+        let parts = Arc::new(PoolParts {
             admission: shared.admission(&actions, &observer),
             ticker: shared.ticker(&actions, &termination, leader_record.clone()),
             availability: shared.availability(&actions),
@@ -63,53 +65,54 @@ impl Nodes {
             actions,
             observer,
             termination,
-        }))
+        });
+        Self { parts }
     }
 
     /// Runs the pool's periodic work until the leader must step down.
     #[boxed]
     pub async fn run(self) {
-        self.0.ticker.run().await;
+        self.parts.ticker.run().await;
     }
 
     /// Adds the pool's metrics to `registry`.
     pub fn register_metrics(&self, registry: &mut Registry) {
-        self.0.shared.metrics.register(registry);
+        self.parts.shared.metrics.register(registry);
     }
 
     /// Updates the pool's gauges. Call it before encoding the registry.
     pub fn refresh_metrics(&self) {
-        self.0.shared.metrics.set_view(self.membership().view());
+        self.parts.shared.metrics.set_view(self.membership().view());
     }
 
     /// Counts a Kubernetes watch that failed.
     pub fn record_watch_failure(&self, reason: &'static str) {
-        self.0.shared.metrics.watch_failed(reason);
+        self.parts.shared.metrics.watch_failed(reason);
     }
 
     /// Returns the recent response times of members.
     pub fn latencies(&self) -> &Arc<LatencyTracker> {
-        &self.0.shared.latencies
+        &self.parts.shared.latencies
     }
 
     /// Returns the pool's wall clock.
     pub fn clock(&self) -> &PoolClock {
-        &self.0.shared.settings.clock
+        &self.parts.shared.settings.clock
     }
 
     /// Returns the list of nodes.
     pub fn list(&self) -> &NodeList {
-        &self.0.shared.nodes
+        &self.parts.shared.nodes
     }
 
     /// Returns the instances that have joined.
     pub fn members(&self) -> &Arc<Members> {
-        &self.0.shared.members
+        &self.parts.shared.members
     }
 
     /// Returns the membership view.
     pub fn membership(&self) -> &Arc<Membership> {
-        &self.0.shared.membership
+        &self.parts.shared.membership
     }
 
     /// Returns whether this proxy leads, and knows that no member holds anything.
@@ -122,12 +125,12 @@ impl Nodes {
 
     /// Returns the leader lease.
     pub fn lease(&self) -> &ServingLease {
-        &self.0.shared.lease
+        &self.parts.shared.lease
     }
 
     /// Returns this leader's record at the witness, if there is a witness.
     pub fn leader_record(&self) -> Option<&Arc<LeaderRecord>> {
-        self.0.resignation.record.as_ref()
+        self.parts.resignation.record.as_ref()
     }
 
     /// Returns an epoch after which no other leader has served requests, if recovery has found one.
@@ -139,66 +142,66 @@ impl Nodes {
     /// Resigns leadership permanently. Requests in progress must be answered before this is called.
     #[boxed]
     pub async fn resign(&self) {
-        self.0.resignation.resign().await;
+        self.parts.resignation.resign().await;
     }
 
     /// Returns the prepare phase, which collects the previous leader's state during recovery.
     pub fn prepare_phase(&self) -> &PreparePhase {
-        &self.0.shared.prepare
+        &self.parts.shared.prepare
     }
 
     /// Returns the latest state observed in Kubernetes.
     pub fn platform(&self) -> &ObservedPlatform {
-        &self.0.shared.platform
+        &self.parts.shared.platform
     }
 
     /// Returns the component that applies Kubernetes observations to the pool.
     pub fn observer(&self) -> &PlatformObserver {
-        &self.0.observer
+        &self.parts.observer
     }
 
     /// Returns the record of how long there have been too few nodes.
     pub fn shortage(&self) -> &Shortage {
-        &self.0.shared.shortage
+        &self.parts.shared.shortage
     }
 
     /// Returns the queue of member events.
     pub fn events(&self) -> &PoolEvents {
-        &self.0.shared.events
+        &self.parts.shared.events
     }
 
     /// Returns the component that finds usable nodes.
     pub fn availability(&self) -> &Availability {
-        &self.0.availability
+        &self.parts.availability
     }
 
     /// Returns the component that issues direct routes to smart clients.
     pub fn routes(&self) -> &Routes {
-        &self.0.routes
+        &self.parts.routes
     }
 
     /// Returns the component that wakes nodes.
     pub fn wakes(&self) -> &Arc<Wakes> {
-        &self.0.actions.wakes
+        &self.parts.actions.wakes
     }
 
     /// Returns the component that tracks unresponsive members.
     pub fn suspicion(&self) -> &Suspicion {
-        &self.0.actions.suspicion
+        &self.parts.actions.suspicion
     }
 
     /// Returns the component that drains and removes members.
     pub fn departures(&self) -> &Departures {
-        &self.0.actions.departures
+        &self.parts.actions.departures
     }
 
     /// Returns the component that admits instances.
     pub fn admission(&self) -> &Arc<Admission> {
-        &self.0.admission
+        &self.parts.admission
     }
 
     /// Returns the signal that the leader must step down.
     pub fn termination(&self) -> &Termination {
-        &self.0.termination
+        &self.parts.termination
     }
 }

@@ -63,17 +63,23 @@ impl Limits {
             kind: KINDS.into_iter().find(|it| path.contains(it)),
             is_head: request.method == Method::HEAD,
         };
-        Quota(self, key)
+        Quota {
+            limits: &self.0,
+            key,
+        }
     }
 }
 
 /// The limit of one kind of request.
-pub(crate) struct Quota<'a>(&'a Limits, Key);
+pub(crate) struct Quota<'a> {
+    limits: &'a Cache<Key, (Instant, Duration)>,
+    key: Key,
+}
 
 impl Quota<'_> {
     /// Fails with the remaining wait if the quota is used up.
     pub(crate) fn check(&self) -> Result<(), OriginError> {
-        let Some((since, wait)) = self.0.0.get(&self.1) else {
+        let Some((since, wait)) = self.limits.get(&self.key) else {
             return Ok(());
         };
         let elapsed = clock::now() - since;
@@ -85,11 +91,11 @@ impl Quota<'_> {
 
     /// Records the result of a request, and returns it with the wait that now applies.
     pub(crate) fn record<T>(self, result: Result<T, OriginError>) -> Result<T, OriginError> {
-        let (limits, now) = (&self.0.0, clock::now());
-        let last = limits.get(&self.1);
+        let now = clock::now();
+        let last = self.limits.get(&self.key);
         let Err(OriginError::Throttled(stated)) = result else {
             if last.is_some_and(|(since, wait)| now - since >= wait.min(RECHECK_AFTER)) {
-                limits.remove(&self.1);
+                self.limits.remove(&self.key);
             }
             return result;
         };
@@ -100,7 +106,7 @@ impl Quota<'_> {
             Some((since, wait)) if now - since < wait * 2 => (wait * 3).min(MAX_GUESS),
             _ => MIN_WAIT,
         };
-        limits.insert(self.1, (now, wait));
+        self.limits.insert(self.key, (now, wait));
         Err(OriginError::Throttled(wait))
     }
 }

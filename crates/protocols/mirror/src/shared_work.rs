@@ -64,7 +64,11 @@ impl<K: Clone + Eq + Hash + Send + 'static, T: Clone + Send + Sync + 'static> Sh
             }
             running.insert(key.clone(), (began, outcome.clone()));
         }
-        let entry = Entry(self.0.clone(), key, began);
+        let entry = Entry {
+            running: self.0.clone(),
+            key,
+            began,
+        };
         task::spawn(async move {
             let result = work.await;
             drop(entry);
@@ -80,13 +84,20 @@ impl<K: Clone + Eq + Hash + Send + 'static, T: Clone + Send + Sync + 'static> Sh
 }
 
 /// Removes a key when its work ends, even by a panic.
-struct Entry<K: Eq + Hash, T>(Running<K, T>, K, Instant);
+struct Entry<K: Eq + Hash, T> {
+    running: Running<K, T>,
+    key: K,
+    began: Instant,
+}
 
 impl<K: Eq + Hash, T> Drop for Entry<K, T> {
     fn drop(&mut self) {
-        let mut running = self.0.lock();
-        if running.get(&self.1).is_some_and(|it| it.0 == self.2) {
-            running.remove(&self.1);
+        let mut running = self.running.lock();
+        if running
+            .get(&self.key)
+            .is_some_and(|(began, _)| *began == self.began)
+        {
+            running.remove(&self.key);
         }
     }
 }

@@ -27,7 +27,10 @@ struct Leader {
     runtime: RuntimeAccess,
 }
 
-struct Filled<'a>(&'a LeaderSlot, Arc<Leader>);
+struct Filled<'a> {
+    slot: &'a LeaderSlot,
+    leader: Arc<Leader>,
+}
 
 #[derive(Debug)]
 struct Value {
@@ -45,18 +48,18 @@ impl LeaderSlot {
             runtime: RuntimeAccess::to_current(),
         });
         *self.0.write() = Some(leader.clone());
-        Filled(self, leader)
+        Filled { slot: self, leader }
     }
 }
 
 impl Drop for Filled<'_> {
     fn drop(&mut self) {
         // The next term may have begun already.
-        self.0
+        self.slot
             .0
             .write()
-            .take_if(|current| Arc::ptr_eq(current, &self.1));
-        self.1.runtime.close();
+            .take_if(|current| Arc::ptr_eq(current, &self.leader));
+        self.leader.runtime.close();
     }
 }
 

@@ -70,25 +70,34 @@ const EVAL_RO: &[&str] = &[
 const PUBLISH: &[&str] = &["pubsub", "loading", "stale", "fast"];
 const SUBSCRIBE: &[&str] = &["pubsub", "noscript", "loading", "stale"];
 
-const NONE: KeyPositions = KeyPositions(0, 0, 0);
-const ONE: KeyPositions = KeyPositions(1, 1, 1);
-const TWO: KeyPositions = KeyPositions(1, 2, 1);
-const ALL: KeyPositions = KeyPositions(1, -1, 1);
-const PAIRS: KeyPositions = KeyPositions(1, -1, 2);
+const NONE: KeyPositions = KeyPositions::new(0, 0, 0);
+const ONE: KeyPositions = KeyPositions::new(1, 1, 1);
+const TWO: KeyPositions = KeyPositions::new(1, 2, 1);
+const ALL: KeyPositions = KeyPositions::new(1, -1, 1);
+const PAIRS: KeyPositions = KeyPositions::new(1, -1, 2);
 /// The keys that follow `numkeys`, which is the second argument.
-const COUNTED: KeyPositions = KeyPositions(3, 0, 1);
-const AFTER_SUBCOMMAND: KeyPositions = KeyPositions(2, 2, 1);
+const COUNTED: KeyPositions = KeyPositions::new(3, 0, 1);
+const AFTER_SUBCOMMAND: KeyPositions = KeyPositions::new(2, 2, 1);
 
 /// The keys column of a row: the positions of the keys, and how they are accessed.
 #[derive(Clone, Copy)]
-struct Keys(KeyPositions, KeyUse);
+struct Keys {
+    positions: KeyPositions,
+    usage: KeyUse,
+}
 
-const NO_KEYS: Keys = Keys(NONE, KeyUse::Unchecked);
-const ANY_KEY: Keys = Keys(NONE, KeyUse::AnyKey);
+impl Keys {
+    const fn new(positions: KeyPositions, usage: KeyUse) -> Self {
+        Self { positions, usage }
+    }
+}
+
+const NO_KEYS: Keys = Keys::new(NONE, KeyUse::Unchecked);
+const ANY_KEY: Keys = Keys::new(NONE, KeyUse::AnyKey);
 
 /// Returns the keys column of a command that accesses all its keys in the same way.
 const fn keys(places: KeyPositions, mode: KeyMode) -> Keys {
-    Keys(places, KeyUse::Fixed(mode, mode))
+    Keys::new(places, KeyUse::Fixed(mode, mode))
 }
 
 const NO_FUNCTION: &str = "ERR Function not found";
@@ -104,7 +113,7 @@ const fn row(
     name: &'static str,
     arity: i64,
     flags: &'static [&'static str],
-    Keys(keys, key_use): Keys,
+    keys: Keys,
     categories: Categories,
     group: &'static str,
     since: &'static str,
@@ -116,8 +125,8 @@ const fn row(
         name,
         arity,
         flags,
-        keys,
-        key_use,
+        keys: keys.positions,
+        key_use: keys.usage,
         categories,
         group,
         since,
@@ -179,7 +188,7 @@ pub(crate) static COMMANDS: &[Spec] = &[
     row("get", 2, READONLY_FAST, keys(ONE, READ), STRING, "string", "1.0.0", Values(Get),
         "key",
         "Get a key's value"),
-    row("set", -3, WRITE_DENYOOM, Keys(ONE, SET_OPTIONS), STRING, "string", "1.0.0", Values(Set(SetForm::Options)),
+    row("set", -3, WRITE_DENYOOM, Keys::new(ONE, SET_OPTIONS), STRING, "string", "1.0.0", Values(Set(SetForm::Options)),
         "key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]",
         "Set a key's value"),
     row("del", -2, WRITE, keys(ALL, DELETE), KEYSPACE, "generic", "1.0.0", Values(Del),
@@ -269,16 +278,16 @@ pub(crate) static COMMANDS: &[Spec] = &[
     row("bitpos", -3, READONLY, keys(ONE, READ), BITMAP, "bitmap", "2.8.7", Values(BitPos),
         "key bit [start [end [BYTE | BIT]]]",
         "Find the first set or clear bit"),
-    row("bitop", -4, WRITE_DENYOOM, Keys(KeyPositions(2, -1, 1), KeyUse::Fixed(OVERWRITE, READ)), BITMAP, "bitmap", "2.6.0", Values(BitOp),
+    row("bitop", -4, WRITE_DENYOOM, Keys::new(KeyPositions::new(2, -1, 1), KeyUse::Fixed(OVERWRITE, READ)), BITMAP, "bitmap", "2.6.0", Values(BitOp),
         "AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE destkey key [key ...]",
         "Combine values bitwise"),
-    row("bitfield", -2, WRITE_DENYOOM, Keys(ONE, BITFIELD_OPERATIONS), BITMAP, "bitmap", "3.2.0", Values(BitField),
+    row("bitfield", -2, WRITE_DENYOOM, Keys::new(ONE, BITFIELD_OPERATIONS), BITMAP, "bitmap", "3.2.0", Values(BitField),
         "key [GET encoding offset | [OVERFLOW WRAP | SAT | FAIL] SET encoding offset value | INCRBY encoding offset increment ...]",
         "Read and write integer bit fields"),
     row("bitfield_ro", -2, READONLY_FAST, keys(ONE, READ), BITMAP, "bitmap", "6.0.0", Values(BitFieldReadOnly),
         "key [GET encoding offset ...]",
         "Read integer bit fields"),
-    row("msetex", -4, &["write", "denyoom", "movablekeys"], keys(KeyPositions(2, 0, 2), OVERWRITE), STRING, "string", "8.4.0", Values(MSet(MSetForm::Options)),
+    row("msetex", -4, &["write", "denyoom", "movablekeys"], keys(KeyPositions::new(2, 0, 2), OVERWRITE), STRING, "string", "8.4.0", Values(MSet(MSetForm::Options)),
         "numkeys key value [key value ...] [NX | XX] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]",
         "Set several values with one TTL"),
     row("digest", 2, READONLY_FAST, keys(ONE, READ), STRING, "string", "8.4.0", Values(Digest),
@@ -326,13 +335,13 @@ pub(crate) static COMMANDS: &[Spec] = &[
     row("touch", -2, READONLY_FAST, keys(ALL, INSPECT), KEYSPACE, "generic", "3.2.1", Values(Touch),
         "key [key ...]",
         "Update the last access time of keys"),
-    row("rename", 3, WRITE, Keys(TWO, KeyUse::Fixed(TAKE, OVERWRITE)), KEYSPACE, "generic", "1.0.0", Values(Rename(Overwrite::Always)),
+    row("rename", 3, WRITE, Keys::new(TWO, KeyUse::Fixed(TAKE, OVERWRITE)), KEYSPACE, "generic", "1.0.0", Values(Rename(Overwrite::Always)),
         "key newkey",
         "Rename a key"),
-    row("renamenx", 3, WRITE_FAST, Keys(TWO, KeyUse::Fixed(TAKE, CREATE)), KEYSPACE, "generic", "1.0.0", Values(Rename(Overwrite::Never)),
+    row("renamenx", 3, WRITE_FAST, Keys::new(TWO, KeyUse::Fixed(TAKE, CREATE)), KEYSPACE, "generic", "1.0.0", Values(Rename(Overwrite::Never)),
         "key newkey",
         "Rename a key unless the new key exists"),
-    row("copy", -3, WRITE_DENYOOM, Keys(TWO, KeyUse::Fixed(READ, OVERWRITE)), KEYSPACE, "generic", "6.2.0", Values(Copy),
+    row("copy", -3, WRITE_DENYOOM, Keys::new(TWO, KeyUse::Fixed(READ, OVERWRITE)), KEYSPACE, "generic", "6.2.0", Values(Copy),
         "source destination [DB destination-db] [REPLACE]",
         "Copy a key"),
     row("move", 3, WRITE_FAST, keys(ONE, MODIFY), KEYSPACE, "generic", "1.0.0", Values(Move),
@@ -347,7 +356,7 @@ pub(crate) static COMMANDS: &[Spec] = &[
     row("randomkey", 1, READONLY, NO_KEYS, KEYSPACE, "generic", "1.0.0", Values(RandomKey),
         "",
         "Get a random key"),
-    row("object", -2, &[], Keys(AFTER_SUBCOMMAND, KeyUse::Unchecked), 0, "generic", "2.2.3", Values(Object),
+    row("object", -2, &[], Keys::new(AFTER_SUBCOMMAND, KeyUse::Unchecked), 0, "generic", "2.2.3", Values(Object),
         "ENCODING key | FREQ key | IDLETIME key | REFCOUNT key",
         "Inspect a key's metadata"),
     row("dbsize", 1, READONLY_FAST, NO_KEYS, KEYSPACE, "server", "1.0.0", Values(DbSize),
@@ -389,13 +398,13 @@ pub(crate) static COMMANDS: &[Spec] = &[
     row("punsubscribe", -1, SUBSCRIBE, NO_KEYS, PUBSUB, "pubsub", "2.0.0", PubSub(PubSubVerb::Unsubscribe(Topic::Pattern)),
         "[pattern [pattern ...]]",
         "Unsubscribe from channel patterns"),
-    row("spublish", 3, PUBLISH, Keys(ONE, KeyUse::Unchecked), PUBSUB, "pubsub", "7.0.0", PubSub(PubSubVerb::ShardPublish),
+    row("spublish", 3, PUBLISH, Keys::new(ONE, KeyUse::Unchecked), PUBSUB, "pubsub", "7.0.0", PubSub(PubSubVerb::ShardPublish),
         "shardchannel message",
         "Publish to a shard channel"),
-    row("ssubscribe", -2, SUBSCRIBE, Keys(ALL, KeyUse::Unchecked), PUBSUB, "pubsub", "7.0.0", PubSub(PubSubVerb::Subscribe(Topic::ShardChannel)),
+    row("ssubscribe", -2, SUBSCRIBE, Keys::new(ALL, KeyUse::Unchecked), PUBSUB, "pubsub", "7.0.0", PubSub(PubSubVerb::Subscribe(Topic::ShardChannel)),
         "shardchannel [shardchannel ...]",
         "Subscribe to shard channels"),
-    row("sunsubscribe", -1, SUBSCRIBE, Keys(ALL, KeyUse::Unchecked), PUBSUB, "pubsub", "7.0.0", PubSub(PubSubVerb::Unsubscribe(Topic::ShardChannel)),
+    row("sunsubscribe", -1, SUBSCRIBE, Keys::new(ALL, KeyUse::Unchecked), PUBSUB, "pubsub", "7.0.0", PubSub(PubSubVerb::Unsubscribe(Topic::ShardChannel)),
         "[shardchannel [shardchannel ...]]",
         "Unsubscribe from shard channels"),
     row("pubsub", -2, &[], NO_KEYS, 0, "pubsub", "2.8.0", PubSub(PubSubVerb::Introspect),
@@ -413,7 +422,7 @@ pub(crate) static COMMANDS: &[Spec] = &[
     row("latency", -2, &[], NO_KEYS, 0, "server", "2.8.13", Latency,
         "LATEST | HISTORY event | GRAPH event | RESET [event ...] | HISTOGRAM [command ...] | DOCTOR",
         "Inspect latency events"),
-    row("memory", -2, &[], Keys(AFTER_SUBCOMMAND, KeyUse::Unchecked), 0, "server", "4.0.0", Memory,
+    row("memory", -2, &[], Keys::new(AFTER_SUBCOMMAND, KeyUse::Unchecked), 0, "server", "4.0.0", Memory,
         "USAGE key [SAMPLES count] | STATS | DOCTOR | PURGE | MALLOC-STATS",
         "Inspect memory usage"),
     row("function", -2, &[], NO_KEYS, 0, "scripting", "7.0.0", Function,

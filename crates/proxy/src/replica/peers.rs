@@ -57,7 +57,9 @@ const FIRST_REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The latest status of the other replicas. Clones share the same state.
 #[derive(Clone, Debug)]
-pub(crate) struct Peers(Arc<SharedPeers>);
+pub(crate) struct Peers {
+    shared: Arc<SharedPeers>,
+}
 
 #[derive(Debug)]
 struct SharedPeers {
@@ -96,7 +98,7 @@ struct PeerEntry {
 impl Peers {
     /// Creates the set of peers behind `names`, each a `host:port`. They may include `own`.
     pub(crate) fn new(own: RunId, secret: Secret, names: Vec<String>) -> Self {
-        Self(Arc::new(SharedPeers {
+        let shared = Arc::new(SharedPeers {
             own,
             secret,
             names,
@@ -105,7 +107,8 @@ impl Peers {
             is_resolved: AtomicBool::new(false),
             common_format: watch::Sender::new(OLDEST_FORMAT),
             plain_proxies: watch::Sender::new(Vec::new()),
-        }))
+        });
+        Self { shared }
     }
 
     /// Resolves the names periodically and connects to each address. Never returns.
@@ -114,7 +117,7 @@ impl Peers {
         loop {
             let mut found = BTreeSet::new();
             let mut are_all_known = true;
-            for name in &self.0.names {
+            for name in &self.shared.names {
                 match time::timeout(TIMEOUT, infinicache_socket::resolve(name)).await {
                     Ok(Ok(addresses)) => found.extend(addresses.into_iter().take(MAX_PEERS)),
                     // A temporary DNS failure must not make a replica think that it is alone.
@@ -131,7 +134,7 @@ impl Peers {
         let mut known = self.known();
         if is_complete {
             known.retain(|address, _| found.contains(address));
-            self.0.is_resolved.store(true, Relaxed);
+            self.shared.is_resolved.store(true, Relaxed);
         }
         let now = clock::now();
         for address in found {
@@ -159,33 +162,33 @@ impl Peers {
         let plain = known
             .iter()
             .filter_map(|(at, it)| Some((at.ip(), it.plain_port?).into()));
-        self.0.plain_proxies.send_replace(plain.collect());
-        if self.0.is_resolved.load(Relaxed) {
+        self.shared.plain_proxies.send_replace(plain.collect());
+        if self.shared.is_resolved.load(Relaxed) {
             let lowest = known.values().map(|it| it.label_format).min();
             let lowest = lowest.unwrap_or(OLDEST_FORMAT);
-            self.0.common_format.send_replace(lowest);
+            self.shared.common_format.send_replace(lowest);
         }
     }
 
     /// Returns a receiver of the newest label format that all peers can recover.
     pub(crate) fn common_format(&self) -> watch::Receiver<u8> {
-        self.0.common_format.subscribe()
+        self.shared.common_format.subscribe()
     }
 
     /// Returns a receiver of the Redis addresses that do not accept encrypted links.
     pub(crate) fn plain_proxies(&self) -> watch::Receiver<Vec<SocketAddr>> {
-        self.0.plain_proxies.subscribe()
+        self.shared.plain_proxies.subscribe()
     }
 
     fn known(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, PeerEntry>> {
-        self.0.known.lock()
+        self.shared.known.lock()
     }
 
     /// Returns the connected peers, excluding this replica.
     pub(crate) fn connected(&self) -> Vec<Peer> {
         let known = self.known();
         let peers = known.values().filter_map(|it| it.peer.clone());
-        peers.filter(|it| it.status.id != self.0.own).collect()
+        peers.filter(|it| it.status.id != self.shared.own).collect()
     }
 
     /// Returns the address and status of each connected replica, including this one if it is in its
@@ -219,7 +222,7 @@ impl Peers {
 
     /// Returns a receiver that is notified when a peer's status changes.
     pub(crate) fn changes(&self) -> watch::Receiver<()> {
-        self.0.changed.subscribe()
+        self.shared.changed.subscribe()
     }
 
     async fn listen(self, address: SocketAddr) {
@@ -272,7 +275,7 @@ impl Peers {
             is_new
         };
         if is_new {
-            self.0.changed.send_replace(());
+            self.shared.changed.send_replace(());
         }
     }
 
@@ -296,9 +299,9 @@ impl Peers {
             if read == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
-            let status = Status::parse(&line, &self.0.secret, &nonce, sequence);
+            let status = Status::parse(&line, &self.shared.secret, &nonce, sequence);
             let status = status.ok_or(io::ErrorKind::InvalidData)?;
-            if sequence == 0 && status.id != self.0.own {
+            if sequence == 0 && status.id != self.shared.own {
                 info!(%address, id = %status.id, "connected to peer");
             }
             backoff.reset();

@@ -316,7 +316,8 @@ impl ControlCommand {
                 words.extend(direct.then(|| word(DIRECT)));
                 words.extend(peek.then(|| word(PEEK)));
                 if let Some(Wanted { offsets, database }) = wanted {
-                    words.extend([word(RANGE), text(offsets.0), text(offsets.1)]);
+                    let Offsets(first, last) = offsets;
+                    words.extend([word(RANGE), text(first), text(last)]);
                     words.extend(database.iter().flat_map(|it| [word(DB), text(it)]));
                 }
                 words.extend(

@@ -39,11 +39,14 @@ pub struct MemberMemory {
 
 /// A write's claim on retired bytes, which is released on drop.
 #[derive(Debug)]
-pub struct Claim<'a>(&'a MemberMemory, u64);
+pub struct Claim<'a> {
+    memory: &'a MemberMemory,
+    bytes: u64,
+}
 
 impl Drop for Claim<'_> {
     fn drop(&mut self) {
-        self.0.claimed.fetch_sub(self.1, Relaxed);
+        self.memory.claimed.fetch_sub(self.bytes, Relaxed);
     }
 }
 
@@ -146,7 +149,10 @@ impl MemberMemory {
     /// Records that a write is waiting for `bytes` of the retired bytes.
     pub fn claim(&self, bytes: u64) -> Claim<'_> {
         self.claimed.fetch_add(bytes, Relaxed);
-        Claim(self, bytes)
+        Claim {
+            memory: self,
+            bytes,
+        }
     }
 
     /// Stops expecting the retired bytes to be freed soon, because their readers have stalled.

@@ -26,7 +26,9 @@ use super::{
 
 /// All users and the log of denials. Clones share their state.
 #[derive(Clone, Debug)]
-pub struct Accounts(Arc<AllAccounts>);
+pub struct Accounts {
+    all: Arc<AllAccounts>,
+}
 
 #[derive(Debug)]
 struct AllAccounts {
@@ -86,28 +88,29 @@ impl Accounts {
         let default = by_name
             .entry(DEFAULT.into())
             .or_insert_with(|| Account::new(DEFAULT.into(), User::unlimited()));
-        Self(Arc::new(AllAccounts {
+        let all = Arc::new(AllAccounts {
             default: default.clone(),
             by_name: RwLock::new(by_name),
             denials: Mutex::default(),
             listener: ListenerSlot::default(),
             configured: Mutex::new(configured),
-        }))
+        });
+        Self { all }
     }
 
     /// Sets the listener, and gives it the current tenants.
     pub(crate) fn listen(&self, listener: AccountListener) {
         let by_name = self.write();
-        let _ = self.0.listener.0.set(listener);
+        let _ = self.all.listener.0.set(listener);
         // Cannot fail: users are validated before they are added.
-        self.0
+        self.all
             .publish_tenants(users(&by_name).tenants().unwrap_or_default());
     }
 
     /// Returns the account of connections that have not authenticated as another user. It is never
     /// removed.
     pub fn default_account(&self) -> &Arc<Account> {
-        &self.0.default
+        &self.all.default
     }
 
     /// Returns an account with all permissions, for a process that knows the pool's secret.
@@ -161,22 +164,22 @@ impl Accounts {
             let tenants = all
                 .tenants()
                 .map_err(|error| InvalidRules::Rule(rule.into(), error))?;
-            self.0.publish_tenants(tenants);
+            self.all.publish_tenants(tenants);
         }
         upsert(&mut by_name, Bytes::copy_from_slice(name), user);
-        self.0.notify_changed();
+        self.all.notify_changed();
         Ok(())
     }
 
     /// Makes `password` the only password of the user `default`.
     pub(crate) fn set_default_password(&self, password: &[u8]) {
         let _lock = self.write();
-        let before = self.0.default.user().unwrap_or_default();
+        let before = self.all.default.user().unwrap_or_default();
         let user = (*before).clone().with_password(password);
-        self.0.default.set_user(Some(user));
+        self.all.default.set_user(Some(user));
         let default = User::unlimited().with_password(password);
-        *self.0.configured() = Users::from_iter([(DEFAULT.into(), default)]);
-        self.0.notify_changed();
+        *self.all.configured() = Users::from_iter([(DEFAULT.into(), default)]);
+        self.all.notify_changed();
     }
 
     /// Removes the named users, except `default`. Returns the number removed.
@@ -185,11 +188,11 @@ impl Accounts {
         let names = names.iter().filter(|name| ***name != *DEFAULT);
         let removed: Vec<_> = names.filter_map(|name| by_name.remove(name)).collect();
         if removed.iter().any(|account| !account.prefix.is_empty()) {
-            self.0
+            self.all
                 .publish_tenants(users(&by_name).tenants().unwrap_or_default());
         }
         removed.iter().for_each(|account| account.set_user(None));
-        self.0.notify_changed();
+        self.all.notify_changed();
         removed.len()
     }
 
@@ -197,8 +200,9 @@ impl Accounts {
     pub(crate) fn replace(&self, users: Users) {
         let mut by_name = self.write();
         // Cannot fail: users are validated when they are parsed.
-        self.0.publish_tenants(users.tenants().unwrap_or_default());
-        *self.0.configured() = users.clone();
+        self.all
+            .publish_tenants(users.tenants().unwrap_or_default());
+        *self.all.configured() = users.clone();
         let mut before = std::mem::take(&mut *by_name);
         for (name, user) in users {
             if let Some(account) = before.remove(&name) {
@@ -207,31 +211,31 @@ impl Accounts {
             upsert(&mut by_name, name, user);
         }
         before.into_values().for_each(|it| it.set_user(None));
-        self.0.notify_changed();
+        self.all.notify_changed();
     }
 
     /// Returns the users that a new proxy would start with.
     pub(crate) fn configured(&self) -> Users {
-        self.0.configured().clone()
+        self.all.configured().clone()
     }
 
     /// Records that a new proxy would start with `users`, which have been saved.
     pub(crate) fn set_configured(&self, users: Users) {
-        *self.0.configured() = users;
-        self.0.notify_changed();
+        *self.all.configured() = users;
+        self.all.notify_changed();
     }
 
     /// Locks and returns the log of recent denials.
     pub(crate) fn denials(&self) -> MutexGuard<'_, Denials> {
-        self.0.denials.lock()
+        self.all.denials.lock()
     }
 
     fn read(&self) -> RwLockReadGuard<'_, ByName> {
-        self.0.by_name.read()
+        self.all.by_name.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, ByName> {
-        self.0.by_name.write()
+        self.all.by_name.write()
     }
 }
 

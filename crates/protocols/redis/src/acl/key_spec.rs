@@ -26,7 +26,7 @@ impl KeySpec {
             // The upper bound, which the arguments of each call replace.
             KeyUse::ByOptions { .. } => (Access::BOTH, Access::BOTH),
         };
-        let KeyPositions(first, last, step) = spec.keys;
+        let KeyPositions { first, last, step } = spec.keys;
         let (first, last, step) = (first as usize, last as isize, step as usize);
         if spec.keys.are_counted() {
             vec![Self::Counted(of_first.union(of_others), first - 1, step)]

@@ -17,7 +17,10 @@ pub(crate) struct MessageMemory(Arc<AtomicU64>);
 
 /// Bytes charged to a [`MessageMemory`] until this guard is dropped.
 #[derive(Debug)]
-pub(crate) struct MemoryCharge(MessageMemory, u64);
+pub(crate) struct MemoryCharge {
+    memory: MessageMemory,
+    bytes: u64,
+}
 
 /// The bytes of a message, shared by all recipients and charged once.
 #[derive(Clone, Debug)]
@@ -50,7 +53,10 @@ impl MessageMemory {
     /// Charges `bytes` until the returned guard is dropped.
     pub(crate) fn charge(&self, bytes: u64) -> MemoryCharge {
         self.0.fetch_add(bytes, Relaxed);
-        MemoryCharge(self.clone(), bytes)
+        MemoryCharge {
+            memory: self.clone(),
+            bytes,
+        }
     }
 
     /// Charges `bytes` once and wraps them for use in any number of messages.
@@ -62,7 +68,7 @@ impl MessageMemory {
 
 impl Drop for MemoryCharge {
     fn drop(&mut self) {
-        self.0.0.fetch_sub(self.1, Relaxed);
+        self.memory.0.fetch_sub(self.bytes, Relaxed);
     }
 }
 

@@ -16,7 +16,9 @@ use infinicache_wire::cache_report::is_probe;
 
 /// The time at which a client last used the cache. Clones share it.
 #[derive(Clone, Debug)]
-pub(crate) struct LastUse(Arc<State>);
+pub(crate) struct LastUse {
+    state: Arc<State>,
+}
 
 #[derive(Debug)]
 struct State {
@@ -29,15 +31,18 @@ struct State {
 
 /// Keeps the idle time at zero until it is dropped.
 #[derive(Debug)]
-pub(crate) struct InUse(LastUse);
+pub(crate) struct InUse {
+    last_use: LastUse,
+}
 
 impl Default for LastUse {
     fn default() -> Self {
-        Self(Arc::new(State {
+        let state = Arc::new(State {
             began: clock::now(),
             last: AtomicU64::new(0),
             ongoing: AtomicU64::new(0),
-        }))
+        });
+        Self { state }
     }
 }
 
@@ -56,36 +61,38 @@ impl LastUse {
 
     /// Returns a guard for a long-lived use, such as a subscription.
     pub(crate) fn hold(&self) -> InUse {
-        self.0.ongoing.fetch_add(1, Relaxed);
-        InUse(self.clone())
+        self.state.ongoing.fetch_add(1, Relaxed);
+        InUse {
+            last_use: self.clone(),
+        }
     }
 
     /// Returns how long the cache has been idle.
     pub(crate) fn ago(&self) -> Duration {
-        if self.0.ongoing.load(Acquire) > 0 {
+        if self.state.ongoing.load(Acquire) > 0 {
             return Duration::ZERO;
         }
-        Duration::from_secs(self.seconds().saturating_sub(self.0.last.load(Relaxed)))
+        Duration::from_secs(self.seconds().saturating_sub(self.state.last.load(Relaxed)))
     }
 
     fn touch(&self) {
         let now = self.seconds() + 1;
         // Reading first keeps the cache line shared between cores.
-        if self.0.last.load(Relaxed) < now {
-            self.0.last.fetch_max(now, Relaxed);
+        if self.state.last.load(Relaxed) < now {
+            self.state.last.fetch_max(now, Relaxed);
         }
     }
 
     fn seconds(&self) -> u64 {
-        (clock::now() - self.0.began).as_secs()
+        (clock::now() - self.state.began).as_secs()
     }
 }
 
 impl Drop for InUse {
     fn drop(&mut self) {
         // In this order, so that `ago` never sees the time from before this use.
-        self.0.touch();
-        self.0.0.ongoing.fetch_sub(1, Release);
+        self.last_use.touch();
+        self.last_use.state.ongoing.fetch_sub(1, Release);
     }
 }
 

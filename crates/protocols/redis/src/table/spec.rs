@@ -36,12 +36,17 @@ pub(crate) struct Spec {
     pub(crate) summary: &'static str,
 }
 
-/// The index of the first key, the index of the last key, and the step between keys.
-///
-/// A negative last index counts from the end. A last index of 0 means that the argument before the
-/// first key gives the number of keys. A first index of 0 means that there are no keys.
+/// The positions of a command's keys among its arguments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct KeyPositions(pub(crate) i64, pub(crate) i64, pub(crate) i64);
+pub(crate) struct KeyPositions {
+    /// The index of the first key, or 0 if there are no keys.
+    pub(crate) first: i64,
+    /// The index of the last key. A negative one counts from the end, and 0 means that the argument
+    /// before the first key gives the number of keys.
+    pub(crate) last: i64,
+    /// The distance between keys.
+    pub(crate) step: i64,
+}
 
 /// The handler of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -260,9 +265,9 @@ impl Spec {
     pub(crate) fn reported_keys(&self) -> KeyPositions {
         match self.verb {
             Verb::Memory | Verb::Values(ValueVerb::Object) if self.is_container() => {
-                KeyPositions(0, 0, 0)
+                KeyPositions::new(0, 0, 0)
             }
-            _ if self.keys.are_counted() => KeyPositions(0, 0, 0),
+            _ if self.keys.are_counted() => KeyPositions::new(0, 0, 0),
             _ => self.keys,
         }
     }
@@ -307,9 +312,13 @@ impl Spec {
 }
 
 impl KeyPositions {
+    pub(crate) const fn new(first: i64, last: i64, step: i64) -> Self {
+        Self { first, last, step }
+    }
+
     /// Returns whether the argument at `index` is a key, in a call with `count` arguments.
     pub(crate) fn is_key(self, index: usize, count: usize) -> bool {
-        let Self(first, last, step) = self;
+        let Self { first, last, step } = self;
         let (index, count) = (index as i64, count as i64);
         let last = if last < 0 { count + last } else { last };
         first > 0 && (first..=last).contains(&index) && (index - first) % step.max(1) == 0
@@ -317,12 +326,12 @@ impl KeyPositions {
 
     /// Returns whether a `numkeys` argument gives the number of keys.
     pub(crate) fn are_counted(self) -> bool {
-        self.0 > 0 && self.1 == 0
+        self.first > 0 && self.last == 0
     }
 
     /// Returns the keys in `args`.
     pub(crate) fn among(self, args: &[Bytes]) -> impl Iterator<Item = &Bytes> {
-        let Self(first, last, step) = self;
+        let Self { first, last, step } = self;
         let count = args.len() as i64;
         let last = match last {
             ..0 => count + last,
@@ -377,7 +386,7 @@ mod tests {
     fn finds_keys_by_position() {
         let args: Vec<Bytes> = ["MSET", "a", "1", "b", "2"].map(Bytes::from).into();
         let among = |first, last, step| -> Vec<&Bytes> {
-            KeyPositions(first, last, step).among(&args).collect()
+            KeyPositions::new(first, last, step).among(&args).collect()
         };
         assert_eq!(among(1, -1, 2), ["a", "b"]);
         assert_eq!(among(1, 1, 1), ["a"]);
@@ -388,9 +397,9 @@ mod tests {
                 .filter(|&place| keys.is_key(place, args.len()))
                 .collect()
         };
-        assert_eq!(places(KeyPositions(1, -1, 2)), [1, 3]);
-        assert_eq!(places(KeyPositions(1, 2, 1)), [1, 2]);
-        assert!(places(KeyPositions(0, 0, 0)).is_empty());
+        assert_eq!(places(KeyPositions::new(1, -1, 2)), [1, 3]);
+        assert_eq!(places(KeyPositions::new(1, 2, 1)), [1, 2]);
+        assert!(places(KeyPositions::new(0, 0, 0)).is_empty());
         assert_eq!(among(3, 0, 1), ["b"]);
         assert!(among(2, 0, 1).is_empty(), "`a` is not a number");
     }

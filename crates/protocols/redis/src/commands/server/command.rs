@@ -147,7 +147,7 @@ fn keys_and_flags<'a>(
 /// Returns a `COMMAND INFO` entry: name, arity, flags, first key, last key, step, categories, tips,
 /// key specifications and subcommands. Unlike in Redis, tips and key specifications are empty.
 fn entry(spec: &Spec) -> BytesFrame {
-    let KeyPositions(first, last, step) = spec.reported_keys();
+    let KeyPositions { first, last, step } = spec.reported_keys();
     let subcommands = subcommands::of(spec.name).map(entry);
     let flags = spec.flags.iter().map(|flag| simple(flag));
     let categories = spec.category_names();

@@ -126,8 +126,13 @@ fn has_declared_keys(call: &[Token<'_>], names: &[(usize, Token<'_>)]) -> bool {
         (Verb::Time | Verb::PubSub(_), _) => true,
         // These two name a key in another database.
         _ if matches!(spec.name, "copy" | "move") => false,
-        (Verb::Values(_), KeyPositions(1, 1, _)) => after_key(arguments).is_some(),
-        (Verb::Values(_), KeyPositions(1, ..)) => {
+        (
+            Verb::Values(_),
+            KeyPositions {
+                first: 1, last: 1, ..
+            },
+        ) => after_key(arguments).is_some(),
+        (Verb::Values(_), KeyPositions { first: 1, .. }) => {
             let mut rest = arguments;
             while let Some(length) = after_key(rest) {
                 rest = &rest[length..];
