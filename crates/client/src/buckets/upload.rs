@@ -22,7 +22,7 @@ use super::{
 use crate::error::{Error, ErrorKind};
 
 /// The size up to which the gateway needs the bytes, because their MD5 is the ETag.
-const MAX_INLINE_BYTES: u64 = 512 << 10;
+const MAX_MD5_ETAG_BYTES: u64 = 512 << 10;
 
 /// How long the gateway may take to open a write. Behind an HTTP proxy that buffers requests, it
 /// never does.
@@ -34,7 +34,7 @@ pub(super) async fn store(gateways: &Gateways, request: Request) -> Result<Strin
     let mut retry = gateways.retry();
     let size = request.body_length();
     while let Some(nodes) = gateways.usable_nodes()
-        && size > MAX_INLINE_BYTES
+        && size > MAX_MD5_ETAG_BYTES
     {
         let connection = gateways.connect(&mut retry).await?;
         match Box::pin(DirectWrite::send(connection, nodes, &request)).await {

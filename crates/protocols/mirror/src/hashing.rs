@@ -12,7 +12,7 @@ use tokio::sync::Semaphore;
 use crate::digest::Hasher;
 
 /// The most bytes that the caller hashes itself. That takes up to 2 ms.
-const MAX_INLINE_BYTES: usize = 256 << 10;
+const MAX_HASHED_IN_PLACE_BYTES: usize = 256 << 10;
 
 /// Runs hashes on blocking threads, at most one for each core.
 pub(crate) struct Hashing(Semaphore);
@@ -26,7 +26,7 @@ impl Default for Hashing {
 impl Hashing {
     /// Adds `pieces` to `hasher`. If this is cancelled, `hasher` must not be used again.
     pub(crate) async fn update(&self, hasher: &mut Hasher, pieces: &[Bytes]) {
-        if pieces.iter().map(Bytes::len).sum::<usize>() <= MAX_INLINE_BYTES {
+        if pieces.iter().map(Bytes::len).sum::<usize>() <= MAX_HASHED_IN_PLACE_BYTES {
             return hasher.update(pieces);
         }
         let _permit = self.0.acquire().await;

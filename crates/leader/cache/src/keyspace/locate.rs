@@ -19,7 +19,7 @@ use super::{Keyspace, connection_resources::ConnectionResources};
 
 /// A front gets no reference to pages for a reply of up to this many bytes. It buffers such a reply,
 /// so a failover cannot cut it.
-const MAX_INLINE_BYTES: u64 = 128 << 10;
+const MAX_BUFFERED_REPLY_BYTES: u64 = 128 << 10;
 
 /// The location of a value's chunks.
 pub struct Location {
@@ -194,7 +194,9 @@ impl Keyspace {
         };
         let is_readable = if is_paged {
             // The front could not name a hidden database in its requests.
-            self.front_reads_pages && length > MAX_INLINE_BYTES && !self.database().is_hidden()
+            self.front_reads_pages
+                && length > MAX_BUFFERED_REPLY_BYTES
+                && !self.database().is_hidden()
         } else {
             leased.chunks_left() >= leased.code().data()
         };

@@ -55,7 +55,7 @@ pub(crate) fn parse_getrange(args: &[Bytes]) -> Result<Read<'_>, ErrorReply> {
 }
 
 /// The maximum total size of cached values that `MGET` returns in one frame, without streaming.
-const MAX_INLINE_BYTES: u64 = 64 << 10;
+const MAX_UNSTREAMED_MGET_BYTES: u64 = 64 << 10;
 
 /// ```text
 /// MGET key [key ...]
@@ -66,7 +66,7 @@ const MAX_INLINE_BYTES: u64 = 64 << 10;
 pub(crate) async fn mget(keyspace: &Keyspace, args: &[Bytes]) -> Result<Outcome, ErrorReply> {
     let found = keyspace.find_all(keys(&args[1..])?).await?;
     let size: u64 = found.iter().flatten().map(ObjectRef::size).sum();
-    if size <= MAX_INLINE_BYTES {
+    if size <= MAX_UNSTREAMED_MGET_BYTES {
         let frame = |value: &Option<ObjectRef>| match value {
             Some(value) => keyspace
                 .cached_bytes(value, 0..value.size())

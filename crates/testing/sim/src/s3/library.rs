@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// The size up to which the library sends a value through the gateway.
-pub(crate) const MAX_INLINE_BYTES: usize = 512 << 10;
+pub(crate) const MAX_MD5_ETAG_BYTES: usize = 512 << 10;
 
 fn bucket(gateway: SocketAddr) -> Bucket {
     // A retry could apply a write twice, as with any S3 client.
@@ -51,7 +51,7 @@ pub(super) async fn put(
     };
     let bucket = bucket(gateway);
     let value = Bytes::from(bytes_of(id));
-    if world.directed.is_none() && value.len() > MAX_INLINE_BYTES && chance(70) {
+    if world.directed.is_none() && value.len() > MAX_MD5_ETAG_BYTES && chance(70) {
         // This write opens the links to the nodes.
         world.add_other_key(&format!("{BUCKET}/earlier"));
         let earlier = bucket

@@ -28,7 +28,7 @@ pub(super) async fn run(
 ) -> Result<Completion, String> {
     let (target, bytes) = (name(key), Bytes::from(bytes_of(id)));
     // Few values are large enough for the library to send them to the nodes.
-    if world.directed.is_none() && bytes.len() > library::MAX_INLINE_BYTES && chance(40) {
+    if world.directed.is_none() && bytes.len() > library::MAX_MD5_ETAG_BYTES && chance(40) {
         return library::put(world, gateway, key, id, condition).await;
     }
     // Only the last request can change the key.

@@ -21,7 +21,7 @@ use super::{
 use crate::{
     draw::{chance, pick},
     history::now,
-    s3::{Failure, MAX_INLINE_BYTES, Request, Response, completion_document},
+    s3::{Failure, MAX_MD5_ETAG_BYTES, Request, Response, completion_document},
     values::{STAMP_INTERVAL, bytes_of, id_of, id_of_range, length_of},
     writable_origin::content_md5,
 };
@@ -68,7 +68,7 @@ impl Job {
         let (kind, result) = match &effect {
             // Only these go to the nodes directly.
             Effect::Put(id)
-                if may_use_library && length_of(*id) > MAX_INLINE_BYTES && chance(70) =>
+                if may_use_library && length_of(*id) > MAX_MD5_ETAG_BYTES && chance(70) =>
             {
                 ("library put", self.put_with_library(key, *id).await)
             }
