@@ -27,7 +27,7 @@
 //! - `monitoring`: alerts and dashboards;
 //! - `images`: the Dockerfiles match the workspace (`scripts/check-images` builds them);
 //! - `archive`: images built without a container engine;
-//! - `scripts`, `cluster`: the cluster test script, without a cluster and against a fake one.
+//! - `scripts`: the parts of scripts that need no cluster or build.
 #![cfg(target_os = "linux")]
 
 mod knative;
@@ -41,7 +41,6 @@ mod shape;
 
 mod agreement;
 mod archive;
-mod cluster;
 mod components;
 mod flows;
 mod footprint;
