@@ -3,6 +3,7 @@
 use std::fmt;
 
 pub use infinicache_hub::Repository;
+pub(super) use infinicache_hub::is_relative_path;
 
 use crate::error::{Error, ErrorKind};
 
@@ -121,11 +122,6 @@ impl fmt::Display for ObjectName {
 fn strip_prefix<'a>(text: &'a str, scheme: &str) -> Option<&'a str> {
     let (start, rest) = text.split_at_checked(scheme.len())?;
     start.eq_ignore_ascii_case(scheme).then_some(rest)
-}
-
-/// Returns whether `name` stays within a directory, and is the only spelling of its path.
-pub(super) fn is_relative_path(name: &str) -> bool {
-    !name.contains('\0') && name.split('/').all(|it| !matches!(it, "" | "." | ".."))
 }
 
 #[cfg(test)]

@@ -22,7 +22,9 @@ pub use crate::documents::check_hub_input;
 pub use crate::{
     client::{HubError, Response, Transport, commit, describe, files, list, revision},
     documents::{Entry, EntryKind, FileInfo, Revision, is_commit, is_hash},
-    name::{PUBLIC_HUB, PUBLIC_HUB_DOWNLOADS, Repository, TREE_QUERY, file_target},
+    name::{
+        PUBLIC_HUB, PUBLIC_HUB_DOWNLOADS, Repository, TREE_QUERY, file_target, is_relative_path,
+    },
     refusal::{ErrorCode, Refusal},
     waiting::{MAX_RATE_LIMIT_WAIT, RateLimitWait, WaitObserver},
 };

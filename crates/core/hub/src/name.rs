@@ -119,7 +119,8 @@ fn split_first<'a>(text: &'a str, names: &[&'static str]) -> Option<(&'static st
     Some((name, rest))
 }
 
-fn is_relative_path(name: &str) -> bool {
+/// Returns whether `name` stays within a directory, and is the only spelling of its path.
+pub fn is_relative_path(name: &str) -> bool {
     !name.contains('\0') && name.split('/').all(|part| !matches!(part, "" | "." | ".."))
 }
 
