@@ -380,6 +380,13 @@ pub struct NodeStatus {
     pub wake_failure: Option<WakeFailure>,
 }
 
+impl NodeStatus {
+    /// Returns whether nothing is placed on the node.
+    pub fn is_empty(&self) -> bool {
+        self.used == 0 && self.chunks == 0
+    }
+}
+
 /// Totals for the nodes of one class.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClassUsage {

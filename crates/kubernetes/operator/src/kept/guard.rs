@@ -138,7 +138,7 @@ fn state(desired: &Desired<'_>, observed: &Observed) -> State {
     // The leader counts the chunks of a silent node as present until it gives the node up.
     let has_silent_node = report.nodes.iter().any(|status| {
         let is_awake = |node: &ObservedNode<'_>| node.name == status.name && node.is_awake();
-        (status.used > 0 || status.chunks > 0) && !nodes.iter().any(is_awake)
+        !status.is_empty() && !nodes.iter().any(is_awake)
     });
     let has_endangered_write = report.write_back.iter().any(|backlog| {
         backlog.endangered_reason.as_deref() == Some(ThroughReason::Parity.as_str())

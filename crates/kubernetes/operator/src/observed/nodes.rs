@@ -95,7 +95,7 @@ impl<'a> ObservedNode<'a> {
     /// Returns whether the leader reports that the node holds no chunks.
     pub fn is_empty(&self) -> bool {
         let mut reported = self.observed.leader().into_iter().flat_map(|it| &it.nodes);
-        reported.any(|it| it.name == self.name && it.used == 0 && it.chunks == 0)
+        reported.any(|it| it.name == self.name && it.is_empty())
     }
 
     /// Returns whether the node has a running pod that is not known to be empty.

@@ -212,7 +212,7 @@ fn is_released(observed: &Observed, name: &str) -> bool {
     };
     if let Some(node) = report.nodes.iter().find(|node| node.name == name) {
         // No need to wait minutes for its pod to scale to zero: a node leaves cleanly on SIGTERM.
-        return node.state == NodeState::Draining && node.used == 0 && node.chunks == 0;
+        return node.state == NodeState::Draining && node.is_empty();
     }
     // A leader that started later does not know the node, so require that it has no running pod.
     report.released.iter().any(|released| released == name)
