@@ -106,6 +106,6 @@ impl Holder {
 
     async fn release(&self) {
         let request = BacklogRequest::Release(self.claim);
-        let _ = Box::pin(self.store.leader().backlog(&self.stored_key, request)).await;
+        let _ = self.store.leader().backlog(&self.stored_key, request).await;
     }
 }

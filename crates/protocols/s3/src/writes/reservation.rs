@@ -31,7 +31,7 @@ impl Reservation {
         let stored_key = key.stored_key.clone();
         task::spawn(async move {
             // Errors are harmless: a claim expires, and the commit checks the bound again.
-            let send = |request| Box::pin(store.leader().backlog(&stored_key, request));
+            let send = |request| store.leader().backlog(&stored_key, request);
             while clock::within(CLAIM_LIFETIME / 3, &mut released)
                 .await
                 .is_none()
