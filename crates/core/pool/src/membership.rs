@@ -203,7 +203,7 @@ impl Membership {
 
     /// Removes unresponsive `members` from the view. Returns whether that was committed in time.
     #[boxed]
-    pub async fn remove_unresponsive(self: Arc<Self>, members: &[MemberId]) -> bool {
+    pub async fn remove_unresponsive<'a>(self: &'a Arc<Self>, members: &'a [MemberId]) -> bool {
         let may_be_member = |member: &MemberId| self.may_be_member(*member);
         let members: Vec<_> = members.iter().copied().filter(may_be_member).collect();
         if members.is_empty() {

@@ -136,13 +136,7 @@ async fn rejoining_instance_loses_its_old_member_id() {
 async fn removing_an_unknown_member_succeeds() {
     let pool = Pool::new(TIMING).await;
     let nobody = MemberId(pool.awake().await.id.0 + 1);
-    assert!(
-        pool.nodes
-            .membership()
-            .clone()
-            .remove_unresponsive(&[nobody])
-            .await
-    );
+    assert!(pool.nodes.membership().remove_unresponsive(&[nobody]).await);
 }
 
 #[tokio::test]

@@ -59,10 +59,7 @@ impl ChunkHolders {
             Some(true) => {}
             Some(false) => return false,
             None => {
-                self.membership
-                    .clone()
-                    .remove_unresponsive(&[member.id])
-                    .await;
+                self.membership.remove_unresponsive(&[member.id]).await;
                 return false;
             }
         }

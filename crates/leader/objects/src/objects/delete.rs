@@ -430,7 +430,6 @@ impl Deletes {
     async fn remove_unacknowledged(&self, key_tombstones: &KeyTombstones) -> Result<(), Error> {
         let removed = self
             .membership
-            .clone()
             .remove_unresponsive(&key_tombstones.pending_members())
             .await;
         if self.collect_tombstones(key_tombstones) || removed {

@@ -123,8 +123,7 @@ impl QuorumCaller {
         silent
             .iter()
             .for_each(|member| self.latencies.was_late(*member, now));
-        self.membership.clone().remove_unresponsive(&silent).await
-            || quorum.is_reached(&self.membership)
+        self.membership.remove_unresponsive(&silent).await || quorum.is_reached(&self.membership)
     }
 
     /// Confirms that this proxy still leads, so that any newer leader will see a finished change.
