@@ -4,19 +4,18 @@
 //! - A file's ETag is made from its inode, but a write may have recorded its MD5.
 //! - With `etag=md5`, any other object is read once to compute it.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{
-    FutureExt, Stream, StreamExt, TryStreamExt,
+    FutureExt, StreamExt, TryStreamExt,
     future::{BoxFuture, Shared},
     stream,
 };
 use infinicache_host::{clock, task};
 use infinicache_http::{ReadFailure, Store, etag_matches};
-use infinicache_origin::{Download, FileVersion, OriginError, ReadRequest};
+use infinicache_origin::{ContentMd5, Download, FileVersion, OriginError, ReadRequest};
 use infinicache_wire::{Attributes, Version};
-use md5::{Digest, Md5};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
@@ -233,12 +232,16 @@ async fn hash_file(key: OriginKey, etag: String) -> Result<Option<u128>> {
             if info.etag != Some(etag) {
                 return Ok(None);
             }
-            hash(body).await
+            let hashed = ContentMd5::of(body.map_err(io::Error::other).boxed()).await;
+            hashed.map_err(|error| {
+                let unavailable = |other: io::Error| OriginError::Unavailable(other.to_string());
+                error.downcast().unwrap_or_else(unavailable)
+            })
         }
         Err(error) => Err(error),
     };
     match md5 {
-        Ok(md5) => Ok(Some(md5)),
+        Ok(md5) => Ok(Some(md5.into())),
         Err(OriginError::NotFound | OriginError::Changed | OriginError::Denied(_)) => Ok(None),
         Err(error) => Err(error.into()),
     }
@@ -253,19 +256,11 @@ async fn hash_value(store: Store, key: Bytes, etag: String) -> Result<Option<u12
         return Ok(None);
     };
     match object.read(0..u64::MAX).await {
-        Ok(bytes) => Ok(Some(hash(bytes).await?)),
+        Ok(bytes) => Ok(Some(ContentMd5::of(bytes).await?.into())),
         Err(ReadFailure::Replaced(_) | ReadFailure::Removed) => Ok(None),
         Err(failure) => match S3Error::from(failure) {
             error if error.status() == 404 => Ok(None),
             error => Err(error),
         },
     }
-}
-
-async fn hash<E>(mut bytes: impl Stream<Item = Result<Bytes, E>> + Unpin) -> Result<u128, E> {
-    let mut md5 = Md5::new();
-    while let Some(piece) = bytes.try_next().await? {
-        md5.update(piece);
-    }
-    Ok(u128::from_be_bytes(md5.finalize().into()))
 }

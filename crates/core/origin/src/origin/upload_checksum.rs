@@ -37,6 +37,12 @@ const PART_BYTES: u64 = 16 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ContentMd5([u8; 16]);
 
+impl From<ContentMd5> for u128 {
+    fn from(md5: ContentMd5) -> Self {
+        Self::from_be_bytes(md5.0)
+    }
+}
+
 impl ContentMd5 {
     /// Reads `body`, and hashes it on a blocking thread, so that concurrent parts use several cores.
     ///
@@ -70,7 +76,7 @@ impl ContentMd5 {
 
     /// Returns the ETag, without quotes, that S3 gives these bytes unless it encrypts them with KMS.
     pub fn etag(self) -> String {
-        format!("{:032x}", u128::from_be_bytes(self.0))
+        format!("{:032x}", u128::from(self))
     }
 
     pub(crate) fn add_to(self, headers: &mut HeaderMap) {
