@@ -24,9 +24,9 @@ ADAPTER_CONFIG = "adapter_config.json"
 class Snapshots:
     """Takes snapshots of the directory that `name` is, or of the one around it if it is a file of weights."""
 
-    def __init__(self, client: Client, name: str, ranks: Group) -> None:
+    def __init__(self, client: Client, name: str, ranks: Group, variant: str | None = None) -> None:
         self._client = client
-        self._name = agree(name, None, ranks)
+        self._name = agree(name, variant, ranks)
         self._ranks = ranks
         # A source remembers that it has found a listing to be stale, or the cache to be unreachable.
         self._sources: dict[str, Source] = {}

@@ -74,7 +74,7 @@ def from_pretrained(
             raise
 
     with Group(group) as ranks:
-        snapshots = Snapshots(client, agree(path, variant, ranks), ranks)
+        snapshots = Snapshots(client, path, ranks, variant)
         return retry_if_replaced(load)
 
 
