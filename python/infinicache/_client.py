@@ -80,7 +80,7 @@ class Client(BaseClient):
         return self._get(path, start, end, etag).wait()
 
     def get_many(self, paths: Iterable[str]) -> builtins.list[bytes | None]:
-        """Returns the objects in order, with None for each that does not exist."""
+        """Returns the objects in order, with None if an object or its bucket does not exist."""
         return _run_groups(several(paths), self._get_group, self._get, unless_missing)
 
     def get_ranges(
@@ -147,7 +147,7 @@ class Client(BaseClient):
         return self._stat(path).wait()
 
     def stat_many(self, paths: Iterable[str]) -> builtins.list[ObjectInfo | None]:
-        """Returns the attributes of the objects in order, with None for each that does not exist."""
+        """Returns the attributes of the objects in order, with None if an object or its bucket does not exist."""
         return _run_groups(several(paths), self._stat_group, self._stat, unless_missing)
 
     def list(self, prefix: str) -> Iterator[ObjectInfo]:
