@@ -12,7 +12,6 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-
 use infinicache_host::{backoff::Backoff, clock, task};
 use infinicache_wire::pages::{Intent, Record};
 use tokio::task::JoinHandle;

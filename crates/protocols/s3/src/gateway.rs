@@ -133,7 +133,7 @@ impl Gateway {
         let key = self.services.buckets.origin(&key)?;
         let (origin, name) = (key.origin, key.name);
         let remaining = || origin.down_until()?.checked_duration_since(clock::now());
-        // The leader may have met the limit, and does not say when it ends. While it lasts, this asks once a minute.
+        // The leader may have met the limit, and does not say when it ends. Ask again only after the last known wait.
         if origin.is_hub() && remaining().is_none() {
             let asking = async {
                 if name.is_empty() {

@@ -7,7 +7,6 @@ use std::fmt::Write;
 
 use infinicache_cache::{Cache, Rate, TenantUsage};
 use infinicache_daemon::{exposition, process_metrics};
-
 use infinicache_pool::{Member, Nodes};
 use infinicache_wire::control::NodeState;
 use prometheus_client::registry::Registry;

@@ -35,7 +35,7 @@ const HEADERS: [&str; 5] = [
     "x-total-count",
 ];
 
-/// The maximum length of a link that is kept with its response. The public hub signs about 1,500 bytes.
+/// The maximum length of a link that is kept with its response. Many servers refuse longer request lines.
 const MAX_LINK_LEN: usize = 8 << 10;
 
 /// A request for a hub's API, or for the metadata of a file.
