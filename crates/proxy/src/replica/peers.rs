@@ -20,7 +20,7 @@ use tokio::{
     time,
 };
 use tokio_util::task::AbortOnDropHandle;
-use tracing::{debug, info};
+use tracing::{debug, info, warn};
 
 use super::{
     election::Peer,
@@ -54,6 +54,9 @@ const ANY_FORMAT: u8 = u8::MAX;
 /// How long a new address has the format of the other peers. A drain adds one that replies only seconds
 /// later, and with the oldest format each write-back write would wait for its whole backlog.
 const FIRST_REPLY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long no peer may be reachable before a warning. Replicas that start together connect sooner.
+const ISOLATION_WARNING_DELAY: Duration = Duration::from_secs(10);
 
 /// The latest status of the other replicas. Clones share the same state.
 #[derive(Clone, Debug)]
@@ -114,6 +117,7 @@ impl Peers {
     /// Resolves the names periodically and connects to each address. Never returns.
     pub(crate) async fn run(self) {
         let mut backoff = RESOLVE_INTERVALS;
+        let mut reached_at = Some(clock::now());
         loop {
             let mut found = BTreeSet::new();
             let mut are_all_known = true;
@@ -125,7 +129,23 @@ impl Peers {
                 }
             }
             self.update_addresses(&found, are_all_known);
+            self.warn_if_isolated(&mut reached_at, clock::now());
             backoff.sleep().await;
+        }
+    }
+
+    /// Warns once for each period in which no address replies. `reached_at` is when one last did,
+    /// or `None` after the warning.
+    fn warn_if_isolated(&self, reached_at: &mut Option<Instant>, now: Instant) {
+        if !self.all().is_empty() {
+            *reached_at = Some(now);
+        } else if reached_at.is_some_and(|at| now >= at + ISOLATION_WARNING_DELAY) {
+            *reached_at = None;
+            warn!(
+                event = "peers_unreachable",
+                peers = ?self.shared.names,
+                "cannot reach any proxy; check --peers, the pool secret, and that their peer port is open"
+            );
         }
     }
 
@@ -357,6 +377,25 @@ mod tests {
         assert_eq!(format.borrow(), OLDEST_FORMAT, "it may only be cut off");
         peers.update_addresses(&[a].into(), true);
         assert_eq!(format.borrow(), 7);
+    }
+
+    #[tokio::test]
+    async fn isolation_is_reported_once_until_a_peer_replies() {
+        let secret = Secret::new(b"0123456789abcdef").unwrap();
+        let peers = Peers::new(RunId(1), secret, Vec::new());
+        let address = SocketAddr::from(([127, 0, 0, 1], 1));
+        peers.update_addresses(&[address].into(), true);
+        let start = clock::now();
+        let late = start + ISOLATION_WARNING_DELAY;
+        let mut reached_at = Some(start);
+
+        peers.warn_if_isolated(&mut reached_at, start + ISOLATION_WARNING_DELAY / 2);
+        assert_eq!(reached_at, Some(start));
+        peers.warn_if_isolated(&mut reached_at, late);
+        assert_eq!(reached_at, None);
+        peers.record_status(address, status(""));
+        peers.warn_if_isolated(&mut reached_at, late);
+        assert_eq!(reached_at, Some(late));
     }
 
     /// Waits until a connection to `address` has been tried again.
