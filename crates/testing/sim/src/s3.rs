@@ -19,7 +19,7 @@ use infinicache_remote::LeaderClient;
 use infinicache_wire::{HiddenDatabase, listing::ListRequest};
 
 pub(crate) use self::{
-    library::MAX_MD5_ETAG_BYTES,
+    library::{MAX_MD5_ETAG_BYTES, bucket_client},
     request::{Failure, Request, Response},
     write::{Upload, completion_document},
 };

@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
-use infinicache_client::{Bucket, BucketOptions, Error, ErrorKind, ObjectOptions};
+use infinicache_client::{BucketClient, BucketOptions, Error, ErrorKind, ObjectOptions};
 
 use crate::{
     draw::chance,
@@ -15,16 +15,18 @@ use crate::{
 /// The size up to which the library sends a value through the gateway.
 pub(crate) const MAX_MD5_ETAG_BYTES: usize = 512 << 10;
 
-fn bucket(gateway: SocketAddr) -> Bucket {
+/// Returns a client of `gateway` that never repeats a request.
+pub(crate) fn bucket_client(gateway: SocketAddr) -> BucketClient {
     // A retry could apply a write twice, as with any S3 client.
     let options = BucketOptions::default().failover_wait(Duration::ZERO);
     let client = options.build([format!("http://{gateway}")]);
-    client.expect("the address is valid").bucket(BUCKET)
+    client.expect("the address is valid")
 }
 
 /// Reads `key`. An error describes a violation.
 pub(super) async fn get(world: &World, gateway: SocketAddr, key: u8) -> Result<Completion, String> {
-    match bucket(gateway).get_range(&name(key), None, ..).await {
+    let bucket = bucket_client(gateway).bucket(BUCKET);
+    match bucket.get_range(&name(key), None, ..).await {
         Ok((bytes, info)) => {
             let id = id_of(&bytes)?;
             world.state().etags.record(key, id, &info.etag)?;
@@ -49,7 +51,7 @@ pub(super) async fn put(
         Some(_) => ObjectOptions::default().if_absent(),
         None => ObjectOptions::default(),
     };
-    let bucket = bucket(gateway);
+    let bucket = bucket_client(gateway).bucket(BUCKET);
     let value = Bytes::from(bytes_of(id));
     if world.directed.is_none() && value.len() > MAX_MD5_ETAG_BYTES && chance(70) {
         // This write opens the links to the nodes.

@@ -7,7 +7,7 @@ use std::{net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use infinicache_client::{BucketClient, BucketOptions, ErrorKind, ObjectOptions};
+use infinicache_client::{BucketClient, ErrorKind, ObjectOptions};
 use infinicache_host::simulation::range;
 use infinicache_wire::write_back::ORDER_HEADER;
 use tokio::time::sleep;
@@ -21,7 +21,7 @@ use super::{
 use crate::{
     draw::{chance, pick},
     history::now,
-    s3::{Failure, MAX_MD5_ETAG_BYTES, Request, Response, completion_document},
+    s3::{Failure, MAX_MD5_ETAG_BYTES, Request, Response, bucket_client, completion_document},
     values::{STAMP_INTERVAL, bytes_of, id_of, id_of_range, length_of},
     writable_origin::content_md5,
 };
@@ -235,17 +235,11 @@ impl Job {
 
     /// Returns the client of `gateway`. It is kept, so that its links to the nodes stay open.
     fn library(&self, gateway: SocketAddr) -> BucketClient {
-        let connect = || {
-            // A retry could apply a write twice, as with any S3 client.
-            let options = BucketOptions::default().failover_wait(Duration::ZERO);
-            let client = options.build([format!("http://{gateway}")]);
-            client.expect("the address is valid")
-        };
         let mut state = self.state();
         state
             .libraries
             .entry(gateway)
-            .or_insert_with(connect)
+            .or_insert_with(|| bucket_client(gateway))
             .clone()
     }
 
