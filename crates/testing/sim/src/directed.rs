@@ -22,6 +22,7 @@
 //! - `store`: values are parked in the backing store and restored.
 //! - `takeovers`: two proxies run concurrently without knowing of each other.
 //! - `replicas`: several proxies run as replicas.
+//! - `stale_members`: a leader continues without half of its members, and the next one finds those.
 //! - `hibernation`: replicas scale their nodes to zero, and start again.
 //! - `dead_host`: the leader's host dies under load.
 
@@ -40,6 +41,7 @@ mod origins;
 mod replicas;
 mod silence;
 mod stage;
+mod stale_members;
 mod store;
 mod takeovers;
 mod transfers;
@@ -92,7 +94,15 @@ pub(crate) fn swarm(directed: Directed) -> Swarm {
         }
         Directed::DeadHost | Directed::NoQuorum => Swarm::directed((6, 4, 2), Size::Large),
         Directed::ManySilent => small((7, 3, 1)),
-        Directed::StaleHalf => small((2, 1, 1)),
+        Directed::StaleHalf | Directed::LateWitness => small((2, 1, 1)),
+        Directed::StaleMajority => Swarm {
+            dead_after: "10s",
+            ..small((3, 1, 2))
+        },
+        Directed::SlowClock => Swarm {
+            skew: 600_000,
+            ..small((2, 1, 1))
+        },
         Directed::SilentClass => Swarm {
             disks: 5,
             ..small((7, 1, 1))
@@ -188,7 +198,10 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::UnheardSuccessor => replicas::unheard_successor(world).await,
         Directed::UnwitnessedMembers => replicas::unwitnessed_members(world).await,
         Directed::NeededMember => replicas::needed_member(world).await,
-        Directed::StaleHalf => replicas::stale_half(world).await,
+        Directed::StaleHalf => stale_members::stale_half(world).await,
+        Directed::LateWitness => stale_members::late_witness(world).await,
+        Directed::StaleMajority => stale_members::stale_majority(world).await,
+        Directed::SlowClock => stale_members::slow_clock(world).await,
         Directed::Handover => replicas::handover(world).await,
         Directed::UnheardLeader => replicas::unheard_leader(world).await,
         Directed::CutOffFollower => replicas::cut_off_follower(world).await,

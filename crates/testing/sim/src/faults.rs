@@ -20,14 +20,15 @@ use tokio::time::{sleep, timeout};
 use tracing::info;
 
 use crate::{
-    audit::unsettled,
+    audit::{self, unsettled},
     clients,
-    draw::{chance, pick},
+    draw::{chance, one_of, pick},
     history::{Millis, now},
     platform::{self, MAX_PROXIES, kill_node, kill_proxy, start_node, start_proxy},
     scenario::Faults,
     successor,
     swarm::{FaultKind, NodeFault, RunFault, Theme},
+    witness::WitnessFault,
     world::{Instance, Run, World, instance_address, run_address, service},
 };
 
@@ -67,6 +68,7 @@ pub(crate) async fn strike(world: &Arc<World>) {
         FaultKind::Run => inject_proxy_fault(world),
         FaultKind::Nodes => inject_node_faults(world).await,
         FaultKind::Idle => idle(world).await,
+        FaultKind::Halves => alternate_halves(world).await,
     }
 }
 
@@ -220,12 +222,71 @@ fn split(world: &Arc<World>) {
     separate(world, (0..world.swarm.names).filter_map(cut), 200..9_000);
 }
 
+/// Makes the replicas elect several leaders in a row, each of which reaches only the half of the nodes
+/// that the one before did not. Half is no majority, so each depends on the witness.
+async fn alternate_halves(world: &Arc<World>) {
+    let names = world.swarm.names;
+    // The halves are halves of the members only if every node is one.
+    if successor::witnesses(world).len() < names || health_problem(world).await.is_some() {
+        return;
+    }
+    let mut halves = [0..names / 2, names / 2..names];
+    halves.rotate_left(range(0, 2) as usize);
+    for round in 0..range(2, 5) {
+        // The history does not know a leader that has opened the cache without members.
+        let looking = world.clone();
+        let leader = clients::reader().spawn(async move { audit::leader(&looking).await });
+        let Some(leader) = leader.await.ok().flatten().or_else(|| world.newest()) else {
+            break;
+        };
+        let runs: Vec<u32> = world.state().runs.keys().copied().collect();
+        // Proxies that start during this round are partitioned too.
+        let next_run = world.state().made_runs + 1;
+        let runs = runs.into_iter().chain(next_run..next_run + 4);
+        heal_partitions(world);
+        // A leader that lives competes for the witness with a candidate that has the other half.
+        let keeps_leader = round == 0 && chance(30);
+        for run in runs {
+            let half = &halves[usize::from(keeps_leader && run == leader.id)];
+            partition_from_nodes(world, half.clone().map(|name| (run, name)));
+        }
+        if keeps_leader {
+            cut_off_from_peers(world, &leader);
+        } else {
+            kill_proxy(world, &leader);
+            task::spawn(platform::restart(world.clone(), leader));
+        }
+        // Within the fault tolerance, no candidate waits long enough to start empty.
+        let millis = match world.faults {
+            Faults::Within => range(5_000, 14_000),
+            Faults::Often | Faults::Beyond => range(5_000, 30_000),
+        };
+        if chance(70) {
+            let fault = one_of(&[WitnessFault::Slow, WitnessFault::Down]);
+            world.witness.fail(fault, range(1_000, millis));
+        }
+        sleep(Duration::from_millis(millis)).await;
+        halves.reverse();
+    }
+    heal_partitions(world);
+}
+
 /// Temporarily partitions each (proxy ID, node index) pair in `cuts`.
 pub(crate) fn separate(
     world: &Arc<World>,
     cuts: impl Iterator<Item = (u32, usize)>,
     during: Range<Millis>,
 ) {
+    partition_from_nodes(world, cuts);
+    let later = world.clone();
+    task::spawn(async move {
+        pause(during.start, during.end).await;
+        heal_partitions(&later);
+    });
+}
+
+/// Partitions each (proxy ID, node index) pair in `cuts` until [`heal_partitions`] is called.
+pub(crate) fn partition_from_nodes(world: &World, cuts: impl IntoIterator<Item = (u32, usize)>) {
     for (cut, name) in cuts {
         info!("proxy {cut} is partitioned from node {name}");
         let instances = {
@@ -239,11 +300,6 @@ pub(crate) fn separate(
             network::partition(run_address(cut), instance_address(instance));
         }
     }
-    let later = world.clone();
-    task::spawn(async move {
-        pause(during.start, during.end).await;
-        heal_partitions(&later);
-    });
 }
 
 /// Heals all partitions.

@@ -131,6 +131,7 @@ fn play(scenario: &Scenario) -> Outcome {
         async || {
             let swarm = match scenario.directed {
                 None if scenario.saves.is_some() => saves::plan::swarm(scenario.faults),
+                None if scenario.has_halves => Swarm::draw_halves(scenario.faults),
                 None if scenario.has_store => Swarm::draw(scenario.faults).with_store(),
                 None if scenario.has_gateway => Swarm::draw(scenario.faults).with_gateway(),
                 None => Swarm::draw(scenario.faults),
@@ -178,6 +179,9 @@ fn play(scenario: &Scenario) -> Outcome {
             let has_commands = scenario.directed.is_none() && scenario.saves.is_none();
             if world.is_sound() && has_commands && scenario.faults == Faults::Within {
                 audit::check_surplus_proxy(&world).await;
+            }
+            for text in world.witness.take_violations() {
+                world.violation(text);
             }
             (log, history::now())
         },

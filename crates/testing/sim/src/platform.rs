@@ -225,7 +225,7 @@ pub(crate) fn start_proxy(world: &Arc<World>) -> Run {
         format!("--lease={}s", range(2, 4)),
         "--node-lost-after=6s".into(),
         format!("--node-dead-after={}", world.swarm.dead_after),
-        "--recovery-deadline=9s".into(),
+        format!("--recovery-deadline={}", world.swarm.recovery_deadline),
         format!("--wake-deadline={}", world.swarm.wake_deadline),
         "--predecessor=unknown".into(),
         "--straggler-deadline=1s".into(),

@@ -19,6 +19,8 @@ pub struct Scenario {
     pub is_elastic: bool,
     /// True if the nodes are on several hosts, and the proxies have `--survive-host`.
     pub survives_host: bool,
+    /// True if replicas take over with half of the nodes, while the witness is slow or down.
+    pub has_halves: bool,
     /// True if some clients write values with attributes.
     pub has_attributes: bool,
     /// True if most clients send `SET`s to followers, with values that those send to the nodes.
@@ -48,6 +50,7 @@ impl Scenario {
             has_classes: false,
             is_elastic: false,
             survives_host: false,
+            has_halves: false,
             has_attributes: false,
             has_follower_uploads: false,
             has_gateway: false,
@@ -98,6 +101,15 @@ impl Scenario {
         Self {
             survives_host: true,
             ..self
+        }
+    }
+
+    /// Makes two replicas take over with half of the nodes, while the witness is slow or down.
+    #[must_use]
+    pub fn with_halves(self) -> Self {
+        Self {
+            has_halves: true,
+            ..self.with_replicas(2)
         }
     }
 
@@ -283,6 +295,12 @@ pub enum Directed {
     NeededMember,
     /// One leader continues without one of two members, and the next at first reaches only that one.
     StaleHalf,
+    /// Like `StaleHalf`, but the witness does not respond to the next leader for some seconds.
+    LateWitness,
+    /// A leader takes over without the witness, with a majority that its predecessor has left out.
+    StaleMajority,
+    /// After a leader has continued without one of two members, one with a slower clock starts empty.
+    SlowClock,
     /// The leader gets SIGTERM.
     Handover,
     /// The leader reaches most members, but not the other proxy.
@@ -441,6 +459,9 @@ impl Directed {
         Self::UnwitnessedMembers,
         Self::NeededMember,
         Self::StaleHalf,
+        Self::LateWitness,
+        Self::StaleMajority,
+        Self::SlowClock,
         Self::Handover,
         Self::UnheardLeader,
         Self::CutOffFollower,
@@ -553,6 +574,9 @@ impl Directed {
             | Self::UnwitnessedMembers
             | Self::NeededMember
             | Self::StaleHalf
+            | Self::LateWitness
+            | Self::StaleMajority
+            | Self::SlowClock
             | Self::LostHost
             | Self::GrowthOnHosts
             | Self::SlowStart
@@ -603,6 +627,8 @@ impl Directed {
             | Self::UnwitnessedMembers
             | Self::NeededMember
             | Self::StaleHalf
+            | Self::LateWitness
+            | Self::SlowClock
             | Self::Handover
             | Self::UnheardLeader
             | Self::CutOffFollower
@@ -639,6 +665,7 @@ impl Directed {
             | Self::Uncommitted => Faults::Within,
             // These scenarios depend on an order of events that long random delays would break.
             Self::Overtaken
+            | Self::StaleMajority
             | Self::RefetchedPages
             | Self::LostExtent
             | Self::LeasedKey

@@ -47,6 +47,8 @@ pub(crate) struct Swarm {
     pub(crate) skew: Millis,
     /// Time after which an unresponsive node is declared dead.
     pub(crate) dead_after: &'static str,
+    /// Time for which recovery waits for the nodes that values may need.
+    pub(crate) recovery_deadline: &'static str,
     /// Time after which a wake fails.
     pub(crate) wake_deadline: &'static str,
     /// Time that nodes have to drain after SIGTERM.
@@ -132,6 +134,8 @@ pub(crate) enum FaultKind {
     Nodes,
     /// All nodes are terminated, and the proxy freezes.
     Idle,
+    /// Successive leaders reach opposite halves of the nodes, and the witness fails.
+    Halves,
 }
 
 /// A fault of a proxy.
@@ -178,6 +182,7 @@ impl Swarm {
             has_hot_cache: false,
             skew: 0,
             dead_after: "40s",
+            recovery_deadline: "9s",
             wake_deadline: "2s",
             drain: "10s",
             theme: Theme::Mixed,
@@ -296,6 +301,32 @@ impl Swarm {
         name + self.disks >= self.names
     }
 
+    /// Generates a random configuration whose values survive the loss of either half of the nodes.
+    pub(crate) fn draw_halves(faults: Faults) -> Self {
+        use CommandKind as C;
+        let shape = one_of(&[(2, 1, 1), (2, 1, 1), (4, 2, 2)]);
+        Self {
+            skew: one_of(&[0, 60_000, 600_000]),
+            recovery_deadline: match faults {
+                Faults::Within => "30s",
+                Faults::Often | Faults::Beyond => "9s",
+            },
+            keys: range(1, 4) as u8,
+            pace: 1_500,
+            // A leader that starts empty with a slower clock lets values expire late.
+            expiring: 0,
+            commands: Weighted::new(&[(C::Get, 3), (C::Set, 3), (C::Delete, 1)]),
+            strikes: Weighted::new(&[(FaultKind::Halves, 3), (FaultKind::Links, 1)]),
+            pause: 4_000,
+            stalls: Stalls {
+                freezes: one_of(&[0, 10]),
+                crashes: 0,
+                delays: one_of(&[0, 60]),
+            },
+            ..Self::directed(shape, Size::Small)
+        }
+    }
+
     /// Generates a random configuration.
     pub(crate) fn draw(faults: Faults) -> Self {
         let theme = match faults {
@@ -342,6 +373,7 @@ impl Swarm {
                 Faults::Within => "40s",
                 _ => one_of(&["10s", "40s"]),
             },
+            recovery_deadline: "9s",
             wake_deadline: "2s",
             drain: one_of(&["2s", "10s", "10s"]),
             theme,

@@ -1,6 +1,6 @@
 //! A simulated witness, which is sometimes slow or unreachable.
 
-use std::{collections::BTreeSet, io, net::IpAddr, time::Duration};
+use std::{collections::BTreeSet, io, mem, net::IpAddr, time::Duration};
 
 use futures_util::future::BoxFuture;
 use infinicache_host::simulation::{Process, range};
@@ -9,13 +9,25 @@ use infinicache_wire::ViewId;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::sleep;
 
-use crate::draw::chance;
+use crate::{
+    draw::chance,
+    history::{Millis, now},
+};
 
 /// Time for which a leader without members can rely on its record in the witness.
 const LEASE: Duration = Duration::from_secs(2);
 
 /// Time after which a lost request fails.
 const LOST: Duration = Duration::from_secs(2);
+
+/// A fault of the witness that affects all processes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WitnessFault {
+    /// Most requests take longer than a leader with a majority waits.
+    Slow,
+    /// All requests and responses are lost.
+    Down,
+}
 
 /// A witness record that outlives all processes.
 #[derive(Debug)]
@@ -25,6 +37,10 @@ pub(crate) struct SimulatedWitness {
     cut_off: Mutex<BTreeSet<IpAddr>>,
     /// The longest transit in milliseconds, if nothing is lost.
     reliable: Mutex<Option<u64>>,
+    /// The last fault, and the time at which it ends.
+    fault: Mutex<Option<(WitnessFault, Millis)>>,
+    /// Descriptions of the writes that have lowered the record's epoch or its `min_view`.
+    violations: Mutex<Vec<String>>,
 }
 
 impl SimulatedWitness {
@@ -43,6 +59,8 @@ impl SimulatedWitness {
             record: Mutex::new((record, 0)),
             cut_off: Mutex::default(),
             reliable: Mutex::default(),
+            fault: Mutex::default(),
+            violations: Mutex::default(),
         }
     }
 
@@ -52,9 +70,21 @@ impl SimulatedWitness {
         self.unreached().insert(process.address());
     }
 
-    /// Makes the witness reachable for all processes.
+    /// Injects `fault` for the next `millis` milliseconds.
+    pub(crate) fn fail(&self, fault: WitnessFault, millis: Millis) {
+        tracing::info!(?fault, millis, "the witness fails");
+        *self.fault.lock() = Some((fault, now() + millis));
+    }
+
+    /// Ends any fault, and makes the witness reachable for all processes.
     pub(crate) fn mend(&self) {
         self.unreached().clear();
+        *self.fault.lock() = None;
+    }
+
+    /// Removes and returns the violations that writes have caused.
+    pub(crate) fn take_violations(&self) -> Vec<String> {
+        mem::take(&mut *self.violations.lock())
     }
 
     /// Makes every request and response arrive within `longest` milliseconds.
@@ -76,11 +106,14 @@ impl SimulatedWitness {
         let from = Process::current().map(|it| it.address());
         let is_cut_off = from.is_some_and(|from| self.unreached().contains(&from));
         let reliable = *self.reliable.lock();
-        if is_cut_off || reliable.is_none() && chance(4) {
+        let fault = *self.fault.lock();
+        let fault = fault.and_then(|(fault, until)| (now() < until).then_some(fault));
+        if is_cut_off || fault == Some(WitnessFault::Down) || reliable.is_none() && chance(4) {
             sleep(LOST).await;
             return Err(io::ErrorKind::TimedOut.into());
         }
-        let longest = reliable.unwrap_or_else(|| if chance(5) { 1_500 } else { 20 });
+        let is_slow = || fault == Some(WitnessFault::Slow) || chance(5);
+        let longest = reliable.unwrap_or_else(|| if is_slow() { 1_500 } else { 20 });
         sleep(Duration::from_millis(range(1, longest))).await;
         Ok(())
     }
@@ -115,6 +148,11 @@ impl Witness for SimulatedWitness {
                 let mut current = self.record();
                 let is_expected = expected == Some(revision(current.1));
                 if is_expected {
+                    let before = current.0;
+                    if record.epoch < before.epoch || record.min_view < before.min_view {
+                        let text = format!("the witness went back from {before:?} to {record:?}");
+                        self.violations.lock().push(text);
+                    }
                     *current = (record, current.1 + 1);
                     let by = Process::current();
                     tracing::info!(?by, electorate = ?record.electorate, backlog = ?record.backlog, "the witness changes");

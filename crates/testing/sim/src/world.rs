@@ -120,6 +120,8 @@ pub(crate) struct World {
     pub(crate) swarm: Swarm,
     /// Number of proxy replicas.
     pub(crate) replicas: usize,
+    /// True if replicas take over with half of the nodes.
+    has_halves: bool,
     /// True if some clients write values with attributes.
     pub(crate) has_attributes: bool,
     /// True if most clients write large values through a follower.
@@ -171,6 +173,7 @@ impl World {
             plan: scenario.saves.map(Plan::draw),
             swarm,
             replicas: scenario.replicas,
+            has_halves: scenario.has_halves,
             has_attributes: scenario.has_attributes,
             has_follower_uploads: scenario.has_follower_uploads,
             has_gateway: scenario.has_gateway,
@@ -183,9 +186,9 @@ impl World {
     }
 
     /// Returns the length of the fault phase. It is longer with tiers, because values take seconds
-    /// to move between them.
+    /// to move between them, and with halves, because each fault includes several elections.
     pub(crate) fn fault_phase(&self) -> Millis {
-        if self.bucket.is_some() || self.swarm.disks > 0 {
+        if self.bucket.is_some() || self.swarm.disks > 0 || self.has_halves {
             75_000
         } else {
             25_000

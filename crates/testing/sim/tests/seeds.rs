@@ -191,6 +191,13 @@ fn consistent_with_replicas() {
 }
 
 #[test]
+fn consistent_while_leaders_reach_half_of_the_nodes() {
+    check_all_severities(Scenario::with_halves, |sum, count| {
+        sum.unsafe_view_changes > count / 4
+    });
+}
+
+#[test]
 #[ignore = "slow unless optimized: `just test-full` runs it"]
 fn consistent_while_followers_send_values_to_the_nodes() {
     check_all_severities(

@@ -88,35 +88,6 @@ pub(super) async fn needed_member(world: &Arc<World>) {
     ask(world, &other, GET).await;
 }
 
-/// A leader deletes a value without one of its two holders. The next one at first reaches only that holder.
-pub(super) async fn stale_half(world: &Arc<World>) {
-    world.witness.make_reliable(20);
-    let [leader, other] = begin_with_members(world).await;
-    ask(world, &leader, set(0)).await;
-    until_healthy(world).await;
-    let [stale, current] = &holders(world, 0)[..] else {
-        return;
-    };
-    part(&other, stale);
-    kill_proxy(world, &leader);
-    until_open(world, &other).await;
-    ask(world, &other, DELETE).await;
-    kill_proxy(world, &other);
-    let next = start_proxy(world);
-    part(&next, current);
-    for _ in 0..300 {
-        if elections(&next).await > Some(0) {
-            break;
-        }
-        pause(100, 100).await;
-    }
-    // Longer than recovery waits for one missing member, but not until it starts empty.
-    pause(5_000, 6_000).await;
-    network::heal_partitions();
-    until_open(world, &next).await;
-    ask(world, &next, GET).await;
-}
-
 /// Starts two replicas and stores a value through the follower, so that the pool has members.
 pub(super) async fn begin_with_members(world: &Arc<World>) -> [Run; 2] {
     let mut runs = begin(world).await;
