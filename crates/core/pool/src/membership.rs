@@ -454,9 +454,9 @@ impl WitnessedMembership {
         members.len() > state.parity
     }
 
-    /// Returns whether this leader has recovered a view from before `min_view`.
-    pub(crate) fn has_inherited_before(&self, min_view: ViewId) -> bool {
-        self.0.state().inherited.is_some_and(|view| view < min_view)
+    /// Returns the view that this leader has recovered.
+    pub(crate) fn inherited_view(&self) -> Option<ViewId> {
+        self.0.state().inherited
     }
 
     /// Makes the record's task check whether a write is due.

@@ -98,6 +98,7 @@ impl SharedState {
             clock: self.settings.clock.clone(),
             lease: self.lease.clone(),
             membership: WitnessedMembership(self.membership.clone()),
+            prepare: self.prepare.clone(),
             termination: termination.clone(),
             last: Mutex::default(),
             marks: Mutex::default(),

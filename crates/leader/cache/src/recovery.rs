@@ -5,7 +5,7 @@
 //! 2. Read the inventories of that view's members, and decide which objects exist
 //!    ([`recovered_state`](infinicache_membership::recovered_state)). This changes nothing, so it
 //!    can overlap with the previous leader's lease.
-//! 3. Wait for that lease to expire, and commit this leader's first view.
+//! 3. Wait for that lease to expire, register at the witness, and commit this leader's first view.
 //! 4. Fill the catalog, free the leftover chunks, and open the cache.
 
 mod inventories;
@@ -17,6 +17,7 @@ use std::{collections::BTreeSet, future, sync::Arc, time::Duration};
 
 use infinicache_host::{clock, fail_point, stall_point};
 use infinicache_membership::{
+    majority,
     prepare::{Prepare, PrepareStatus, PrepareTimeouts},
     read_quorum,
 };
@@ -86,12 +87,6 @@ pub(crate) async fn run(
         Some(record) => record.confirms_empty_pool().await,
         None => false,
     };
-    if let Some(record) = record
-        && let Some(prepare) = cache.features.nodes.prepare_phase().current().as_mut()
-        && !fail_point("min_view_of_witness")
-    {
-        prepare.set_min_view(record.min_view());
-    }
     let (recovered, losses) = if is_empty {
         Default::default()
     } else {
@@ -392,7 +387,16 @@ async fn recover_from_view(
     if !until_leases_end(cache, view).await {
         return Err(RetryReason::ViewChanged);
     }
+    // A proposal outranks the older views even if it is never committed. Stale members that stored one
+    // would look current to every later leader, so the witness must be asked first.
+    if !is_allowed_by_witness(cache, view, epoch, &responders).await {
+        return Err(RetryReason::PromisesInDoubt);
+    }
     stall_point("succeed").await;
+    // For the same reason, a view that was found in one epoch must not be proposed in a higher one.
+    if cache.objects.epoch() != epoch && !fail_point("evidence_of_one_epoch") {
+        return Err(RetryReason::PromisesInDoubt);
+    }
 
     nodes.membership().inherit_view(view, &responders);
     let committed = time::timeout(VIEW_DEADLINE, first_view_committed(cache));
@@ -454,6 +458,37 @@ async fn until_leases_end(cache: &Cache, view: &MembershipView) -> bool {
             PrepareStatus::Leased(until) if is_same => time::sleep_until(until.into()).await,
             status => return is_same && status == PrepareStatus::Ready,
         }
+    }
+}
+
+/// Registers this leader at the witness, if there is one, and returns whether it may send its first view
+/// to `responders`. Steps down if the witness says that they are stale.
+async fn is_allowed_by_witness(
+    cache: &Cache,
+    view: &MembershipView,
+    epoch: u64,
+    responders: &[Arc<Member>],
+) -> bool {
+    let Some(record) = cache.features.nodes.leader_record() else {
+        return true;
+    };
+    // An empty view is sent to nobody, and its leader must wait for the record to expire instead.
+    if view.members.is_empty() || fail_point("witness_precedes_view") {
+        return true;
+    }
+    let has_majority = [&view.members, &view.old_members].iter().all(|members| {
+        let voters = voters(members);
+        let votes = responders
+            .iter()
+            .filter(|member| voters.iter().any(|voter| voter.instance == member.instance));
+        votes.count() >= majority(voters.len())
+    });
+    match record
+        .acquire_with_members(view.id, epoch, has_majority)
+        .await
+    {
+        Ok(is_allowed) => is_allowed,
+        Err(why) => step_down(cache, why).await,
     }
 }
 

@@ -158,6 +158,11 @@ pub const RULES: &[Rule] = &[
         "a new member joins the view only after it has dropped the chunks that it held before",
     ),
     rule(
+        "epoch_above_record",
+        Directed::SlowClock,
+        "a leader replaces a record at the witness only with a higher epoch",
+    ),
+    rule(
         "errors_wait_for_the_lease",
         Directed::InMinority,
         "a leader that cannot reach enough members waits one lease before it fails a change, in case it is the one that is partitioned",
@@ -656,6 +661,11 @@ pub const RULES: &[Rule] = &[
         "witness_entered_late",
         Directed::WithoutWitness,
         "a leader that took over while the witness was unreachable later replaces its predecessor's record",
+    ),
+    rule(
+        "witness_precedes_view",
+        Directed::LateWitness,
+        "a new leader registers at the witness before it sends a view, and waits for it if it has no majority",
     ),
     rule(
         "writes_are_adopted",

@@ -8,7 +8,7 @@ mod search;
 
 use std::{collections::BTreeSet, env, fs, path::Path};
 
-use infinicache_sim::{RULES, Scenario, run};
+use infinicache_sim::{Faults, RULES, Scenario, run};
 
 use self::search::{chosen_faults, search, setting};
 
@@ -44,6 +44,21 @@ fn disabling_any_rule_causes_a_violation() {
         unnoticed.is_empty(),
         "no violation without these rules: {unnoticed:#?}"
     );
+}
+
+#[test]
+#[ignore = "slow unless optimized: `just test-full` runs it"]
+fn random_scenarios_need_the_rules_of_the_witness() {
+    for (rule, faults) in [
+        ("epoch_above_record", Faults::Beyond),
+        ("min_view_of_witness", Faults::Within),
+        ("witness_precedes_view", Faults::Within),
+    ] {
+        let scenario = Scenario::random(faults).with_halves().without(&[rule]);
+        let (_, failed) = search(0, ENOUGH, &scenario);
+        let (seed, violations) = failed.unwrap_or_else(|| panic!("no violation without {rule}"));
+        println!("{rule} {faults:?} {seed}: {}", violations[0]);
+    }
 }
 
 #[test]

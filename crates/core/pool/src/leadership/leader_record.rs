@@ -3,6 +3,10 @@
 //! The members decide who leads. When there are none, or a majority of them is lost, the
 //! [witness](infinicache_platform::witness) decides instead. A leader therefore:
 //!
+//! - raises its epoch above that of any record that it replaces, so that its views rank above those
+//!   of every leader in the witness;
+//! - writes the record before it proposes its first view, unless the witness is unreachable and a
+//!   majority of the members follows it;
 //! - serves requests without members only while the witness names it;
 //! - records that there are members before the first one joins the view, and that there are none
 //!   before the last one leaves it;
@@ -29,6 +33,7 @@ use tracing::{info, warn};
 
 use super::{
     lease::ServingLease,
+    prepare_phase::PreparePhase,
     step_down::{StepDown, Termination},
 };
 use crate::{
@@ -46,6 +51,9 @@ const EXPIRY_LEASES: u32 = 3;
 /// How long to wait for the witness when the leader can proceed without it.
 const WITNESS_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How long a recovery attempt waits for the witness when the leader cannot proceed without it.
+const REQUIRED_WITNESS_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// How often a record is read while waiting for it to expire.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -62,6 +70,7 @@ pub struct LeaderRecord {
     pub(crate) clock: PoolClock,
     pub(crate) lease: Arc<ServingLease>,
     pub(crate) membership: WitnessedMembership,
+    pub(crate) prepare: Arc<PreparePhase>,
     pub(crate) termination: Arc<Termination>,
     pub(crate) last: Mutex<Option<LastRecord>>,
     pub(crate) marks: Mutex<Marks>,
@@ -114,12 +123,23 @@ impl LeaderRecord {
         self.last.lock()
     }
 
-    /// Reads the record, and returns whether it has changed.
+    /// Reads the record, and returns whether it has changed. A record with a higher epoch restarts
+    /// the prepare phase above it, or fences this leader if that phase is closed.
     async fn read(&self) -> io::Result<bool> {
         let found = self.witness.read().await?;
         if let Some((record, _)) = &found {
             self.clock.not_before(record.told_ms);
             self.raise_min_view(record.min_view);
+            if let Some(prepare) = self.prepare.current().as_mut() {
+                prepare.set_min_view(self.min_view());
+            }
+            // The clock may be behind, and the nodes that respond may never have met that leader.
+            if record.run != self.run
+                && record.epoch >= self.epoch.get()
+                && !fail_point("epoch_above_record")
+            {
+                self.prepare.raise_epoch(record.epoch);
+            }
         }
         let mut last = self.last();
         let is_same = match (&*last, &found) {
@@ -152,7 +172,10 @@ impl LeaderRecord {
     }
 
     /// Returns the oldest view whose members may be trusted, as far as the witness has been read.
-    pub fn min_view(&self) -> ViewId {
+    fn min_view(&self) -> ViewId {
+        if fail_point("min_view_of_witness") {
+            return ViewId::default();
+        }
         *self.min_view.lock()
     }
 
@@ -161,12 +184,9 @@ impl LeaderRecord {
         *min_view = view.max(*min_view);
     }
 
-    /// Returns whether another leader has continued without the members that this one has recovered.
-    fn has_stale_members(&self) -> bool {
-        let last = self.last().as_ref().map(|last| last.record);
-        last.is_some_and(|record| {
-            record.run != self.run && self.membership.has_inherited_before(record.min_view)
-        })
+    /// Returns whether a leader has continued without the members that reported `view`.
+    fn has_stale_members(&self, view: ViewId) -> bool {
+        view < self.min_view()
     }
 
     /// Returns the previous leader's mark once, if it has been read.
@@ -244,17 +264,14 @@ impl LeaderRecord {
 
     /// Writes this leader's record. Returns `false` if the swap lost to another leader's record.
     async fn write(&self, electorate: Electorate, lease: Duration) -> io::Result<bool> {
-        let epoch = self.epoch.get();
-        // A leader that starts empty may have a slower clock, and must not invalidate its own views.
-        let min_view = Some(self.min_view()).filter(|view| view.epoch <= epoch);
         let record = Record {
-            epoch,
+            epoch: self.epoch.get(),
             run: self.run,
             electorate,
             lease_ms: lease.as_millis() as u64,
             told_ms: self.clock.unix_ms(),
             backlog: self.begin_write(electorate, lease),
-            min_view: min_view.unwrap_or_default(),
+            min_view: *self.min_view.lock(),
         };
         // The lease counts from before the write. Others count from when they read it, which is
         // later.
@@ -320,39 +337,55 @@ impl LeaderRecord {
             .is_some_and(|it| it.record.electorate != Electorate::Nobody)
     }
 
-    /// Registers this proxy as the leader, waiting for an older record to expire if there are no
-    /// members. Call this before serving requests.
+    /// Registers this proxy as the leader if there are no members, waiting for an older record to
+    /// expire. Call this before serving requests.
     ///
     /// # Errors
     ///
     /// Fails if another proxy leads.
     pub async fn acquire(&self) -> Result<(), StepDown> {
         if self.membership.has_members() {
-            self.acquire_with_members().await
-        } else {
-            self.acquire_without_members().await
-        }
-    }
-
-    /// Registers a leader that a majority of the members follows. It can proceed without the
-    /// witness, unless the previous leader has continued without these members, which makes their
-    /// data stale.
-    async fn acquire_with_members(&self) -> Result<(), StepDown> {
-        let (lease, until) = (self.witness.lease(), clock::now() + WITNESS_TIMEOUT);
-        if self.is_acquired() {
             return Ok(());
         }
+        self.acquire_without_members(self.epoch.get()).await
+    }
+
+    /// Registers a leader that has recovered `view` in `epoch`, and returns whether it may propose
+    /// its own. With a majority of the members, it may even if the witness is unreachable. The caller
+    /// must check afterwards that the epoch has not been raised.
+    ///
+    /// # Errors
+    ///
+    /// Fails if another proxy leads, or has continued without these members, which makes their data
+    /// stale.
+    pub async fn acquire_with_members(
+        &self,
+        view: ViewId,
+        epoch: u64,
+        has_majority: bool,
+    ) -> Result<bool, StepDown> {
+        let timeout = if has_majority {
+            WITNESS_TIMEOUT
+        } else {
+            REQUIRED_WITNESS_TIMEOUT
+        };
+        let until = clock::now() + timeout;
+        let lease = self.witness.lease();
+
         let mut backoff = BACKOFF;
         while clock::now() < until {
+            if self.epoch.get() != epoch {
+                return Ok(false);
+            }
             let writing = time::timeout_at(until.into(), self.write(Electorate::Members, lease));
             match writing.await.map_err(io::Error::from).flatten() {
-                Ok(true) => return Ok(()),
+                Ok(true) => return Ok(true),
                 Ok(false) => {
                     // The failed swap has read the current record. If its leader relied on members,
                     // they now follow this one, so retry. Any other record overrules the members.
                     let electorate = self.last().as_ref().map(|it| it.record.electorate);
                     if electorate.is_some_and(|it| it != Electorate::Members)
-                        || self.has_stale_members()
+                        || self.has_stale_members(view)
                     {
                         return Err(StepDown::OtherLeader);
                     }
@@ -360,16 +393,23 @@ impl LeaderRecord {
                 Err(_) => backoff.sleep().await,
             }
         }
-        warn!("cannot write to the witness; leading with the members' lease only");
-        Ok(())
+        warn!(
+            has_majority,
+            "cannot write to the witness; only a majority of the members can grant the lease"
+        );
+        Ok(has_majority)
     }
 
-    /// Registers a leader without members, once the existing record has expired.
-    async fn acquire_without_members(&self) -> Result<(), StepDown> {
+    /// Registers a leader that has found no members in `epoch`, once the existing record has expired.
+    async fn acquire_without_members(&self, epoch: u64) -> Result<(), StepDown> {
         let mut backoff = BACKOFF;
         while let Err(error) = self.read().await {
             warn!(%error, "cannot read the witness, which is required to lead without members; retrying");
             backoff.sleep().await;
+        }
+        // A leader with a higher epoch may have members that this one has not looked for.
+        if self.epoch.get() != epoch || self.lease.is_fenced() {
+            return Err(StepDown::OtherLeader);
         }
         loop {
             let last = self.last().clone();
@@ -454,9 +494,10 @@ impl LeaderRecord {
             it.record.electorate == Electorate::Members && it.record.epoch < self.epoch.get()
         };
         let is_replaceable = self.last().as_ref().is_none_or(is_of_predecessor);
+        let inherited = self.membership.inherited_view();
         wanted.electorate == Electorate::Members
             && is_replaceable
-            && !self.has_stale_members()
+            && !inherited.is_some_and(|view| self.has_stale_members(view))
             && self.lease.may_serve()
             && !fail_point("witness_entered_late")
     }

@@ -144,7 +144,7 @@ impl ServingLease {
         if !self.fenced.swap(true, Relaxed) {
             warn!(
                 event = "leader_fenced",
-                "fenced: a node follows a newer leader"
+                "fenced: a node or the witness knows of a newer leader"
             );
         }
     }

@@ -1,7 +1,7 @@
 //! The prepare phase, in which a new leader collects the state that previous leaders left on nodes.
 //!
 //! [`Prepare`] makes the decisions. This module shares it between tasks, and restarts it with a
-//! higher epoch if a node turns out to follow a newer one.
+//! higher epoch if a node or the witness knows of a newer one.
 
 use std::sync::{
     Arc,
@@ -179,7 +179,7 @@ impl PreparePhase {
         if is_raised {
             warn!(
                 epoch = self.epoch.get(),
-                "a node has seen a newer epoch; restarting recovery with a higher one"
+                "a node or the witness has a newer epoch; restarting recovery with a higher one"
             );
             // Instances learn the new epoch when they reconnect.
             self.restart();
