@@ -525,6 +525,11 @@ impl LeaderRecord {
     /// Writes a record with a zero lease, so that the next leader need not wait. Call this only
     /// after the lease has ended, so that no other write starts.
     pub(crate) async fn resign(&self) {
+        // A leader that was replaced while it drained may have read its successor's revision, so the
+        // swap would succeed.
+        if !self.is_acquired() && !fail_point("epoch_above_record") {
+            return;
+        }
         let electorate = self.membership.electorate().electorate;
         let writing = async {
             match self.write(electorate, Duration::ZERO).await {
