@@ -1,6 +1,7 @@
 //! Tests the client against a fake proxy over real sockets.
 
 mod batches;
+mod doubts;
 mod proxy;
 #[path = "../../core/engine/tests/engine/support/mod.rs"]
 mod support;

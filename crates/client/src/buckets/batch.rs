@@ -4,7 +4,7 @@
 //! settled then takes the ordinary way, with its own retries.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -26,6 +26,7 @@ use super::{
     options::ObjectOptions,
     request::Request,
     retry::{self, Retry},
+    windows::WINDOW_BYTES,
 };
 use crate::{
     error::{Error, ErrorKind},
@@ -53,32 +54,44 @@ type Reply = (HeaderMap, Bytes);
 impl Bucket {
     /// Stores each value under its key, and returns the ETags in order. Small objects share their requests.
     ///
-    /// The objects are stored concurrently, except that those with the same key keep their order.
+    /// The objects are stored concurrently, except that those with the same key keep their order. Each value
+    /// that a later one replaces is sent first, alone and without retries.
     ///
     /// # Errors
     ///
     /// Each object has its own result, as from [`put`](Self::put). Once one has used up its retries, those
-    /// that still wait for their turn fail too.
+    /// that still wait for their turn fail too. After [`ErrorKind::OutcomeUnknown`], the later values of that
+    /// key are not sent, because the earlier one could still replace them.
     pub async fn put_many(
         &self,
         objects: Vec<(String, Bytes)>,
         options: &ObjectOptions,
     ) -> Vec<Result<String, Error>> {
-        let mut occurrences = BTreeMap::<String, usize>::new();
-        let mut rounds = BTreeMap::<usize, (Vec<usize>, Vec<(String, Bytes)>)>::new();
-        for (index, (key, value)) in objects.into_iter().enumerate() {
-            let occurrence = occurrences.entry(key.clone()).or_default();
-            let (indexes, objects) = rounds.entry(*occurrence).or_default();
-            indexes.push(index);
-            objects.push((key, value));
-            *occurrence += 1;
-        }
-        let options = Arc::new(options.clone());
+        let keys = objects.iter().map(|(key, _)| key.clone());
+        let last_indexes: BTreeMap<String, usize> = keys.zip(0..).collect();
         let mut results = BTreeMap::new();
-        for (indexes, objects) in rounds.into_values() {
-            let stored = self.put_distinct(objects, &options).await;
-            results.extend(indexes.into_iter().zip(stored));
+        let mut in_doubt = BTreeSet::new();
+        let mut indexes = Vec::new();
+        let mut distinct = Vec::new();
+        for (index, (key, value)) in objects.into_iter().enumerate() {
+            if in_doubt.contains(&key) {
+                let text = "not sent, because an earlier write of this key may still take effect";
+                results.insert(index, Err(Error::new(ErrorKind::Unreachable, text)));
+            } else if last_indexes[&key] == index {
+                indexes.push(index);
+                distinct.push((key, value));
+            } else {
+                let result = self.put_once(&key, value, options).await;
+                if matches!(&result, Err(error) if error.kind() == ErrorKind::OutcomeUnknown) {
+                    in_doubt.insert(key);
+                }
+                results.insert(index, result);
+            }
         }
+        let stored = self
+            .put_distinct(distinct, &Arc::new(options.clone()))
+            .await;
+        results.extend(indexes.into_iter().zip(stored));
         results.into_values().collect()
     }
 
@@ -202,7 +215,33 @@ impl Bucket {
         if value.len() > MAX_BODY_BYTES {
             return self.put(&key, vec![value], &options).await;
         }
-        let request = Request::new(Method::PUT, self.path(&key)?)
+        self.put_through_gateway(&key, value, &options, retry).await
+    }
+
+    /// Stores one object, so that no attempt can take effect after a success.
+    #[boxed]
+    async fn put_once(
+        &self,
+        key: &str,
+        value: Bytes,
+        options: &ObjectOptions,
+    ) -> Result<String, Error> {
+        // The requests of a multipart upload do nothing once it has ended.
+        if value.len() as u64 > WINDOW_BYTES {
+            return self.put(key, vec![value], options).await;
+        }
+        self.put_through_gateway(key, value, options, Retry::new(Duration::ZERO))
+            .await
+    }
+
+    async fn put_through_gateway(
+        &self,
+        key: &str,
+        value: Bytes,
+        options: &ObjectOptions,
+        retry: Retry,
+    ) -> Result<String, Error> {
+        let request = Request::new(Method::PUT, self.path(key)?)
             .headers(&options.headers)
             .headers(&options.conditions)
             .body(vec![value]);
@@ -265,13 +304,18 @@ impl Bucket {
                         .body(records.into_iter().flat_map(Record::into_pieces).collect());
                     let mut response = connection.send(&request).await?.check().await?;
                     let mut decoder = Decoder::default();
-                    let invalid = |_| Error::invalid_response("it is not a batch");
+                    // The server has accepted the batch, so it may have stored any of the objects.
+                    let invalid = |reason| match kind {
+                        s3_batch::PUT => Error::invalid_response(reason).in_doubt(),
+                        _ => Error::invalid_response(reason),
+                    };
+                    let malformed = |_| invalid("it is not a batch");
                     while let Some(piece) = response.next().await? {
-                        decoder.push(&piece).map_err(invalid)?;
+                        decoder.push(&piece).map_err(malformed)?;
                     }
-                    let replies = decoder.finish().map_err(invalid)?;
+                    let replies = decoder.finish().map_err(malformed)?;
                     if replies.len() != count {
-                        return Err(Error::invalid_response("results are missing"));
+                        return Err(invalid("results are missing"));
                     }
                     Ok(replies)
                 };
