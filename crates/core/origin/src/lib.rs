@@ -67,7 +67,7 @@ pub use crate::{
         Download, Origin,
         upload::{CopySource, Publication, completion_document},
         upload_checksum::{ContentMd5, multipart_etag},
-        upload_error::UploadError,
+        upload_error::{UploadError, may_still_arrive},
     },
     origins::{KeyOrigins, Origins},
     store::{forward::ForwardRequest, signer::s3_environment},

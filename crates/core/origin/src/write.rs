@@ -29,6 +29,9 @@ pub enum WriteError<E> {
     /// The origin does not support this operation.
     #[error("the origin does not support this write")]
     Unsupported,
+    /// The origin failed before it had the whole request, or refused its form. Nothing was stored.
+    #[error(transparent)]
+    Refused(OriginError),
     /// The origin failed. The write may have taken effect.
     #[error(transparent)]
     Origin(#[from] OriginError),

@@ -208,7 +208,7 @@ impl<E: Into<Self>> From<WriteError<E>> for S3Error {
             WriteError::Unsupported => {
                 Self::NOT_IMPLEMENTED.because("The origin does not support this write")
             }
-            WriteError::Origin(error) => error.into(),
+            WriteError::Refused(error) | WriteError::Origin(error) => error.into(),
         }
     }
 }

@@ -32,6 +32,9 @@ use crate::{
     xml,
 };
 
+/// For how many of its timeouts an origin is assumed to act on a request that it has not answered.
+const SETTLE_TIMEOUTS: u32 = 3;
+
 /// The version of an object that the origin copies from.
 #[derive(Clone, Debug)]
 pub struct CopySource {
@@ -70,6 +73,11 @@ impl Origin {
     /// Returns how long the origin may be silent.
     pub fn timeout(&self) -> Duration {
         self.client.timeout
+    }
+
+    /// Returns how long a request that the origin has not answered may still take effect.
+    pub fn settle_time(&self) -> Duration {
+        self.timeout() * SETTLE_TIMEOUTS
     }
 
     /// Returns whether `key` gives a name that S3 and the servers on top of file systems all accept.

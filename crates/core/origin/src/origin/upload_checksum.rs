@@ -99,7 +99,7 @@ impl Origin {
     ///
     /// # Errors
     ///
-    /// Also [`OriginError::Unavailable`] when the origin turns out to refuse trailers. The next request
+    /// Also [`WriteError::Refused`] when the origin turns out to refuse trailers. The next request
     /// then has none.
     #[boxed]
     pub async fn forward_with_checksum(
@@ -133,7 +133,7 @@ impl Origin {
             quirks.record_accepted_trailer();
         } else if may_refuse_trailer(&response) && quirks.record_refused_trailer() {
             let text = "it refuses a checksum after the body; repeat the request";
-            return Err(OriginError::Unavailable(text.into()).into());
+            return Err(WriteError::Refused(OriginError::Unavailable(text.into())));
         }
         Ok(response)
     }
@@ -148,7 +148,7 @@ impl Origin {
         let bytes = request.length.saturating_sub(SMALL_BYTES) as u32;
         let waiting = self.client.held_bytes.acquire_many(bytes);
         let permit = clock::within(self.timeout() * COMMIT_TIMEOUTS, waiting).await;
-        let _permit = permit.ok_or(OriginError::Throttled(self.timeout()))?;
+        let _permit = permit.ok_or(WriteError::Refused(OriginError::Throttled(self.timeout())))?;
         // The reader of the body may need its buffers back before it can continue.
         let copies = body.map_ok(|piece| Bytes::copy_from_slice(&piece));
         let pieces: Vec<Bytes> = copies.try_collect().await.map_err(WriteError::Body)?;

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use bytes::Bytes;
 use hyper::Response;
 
 use crate::{error::OriginError, write::WriteError, xml};
@@ -60,6 +61,18 @@ impl UploadError {
     }
 }
 
+/// Returns whether a forwarded request with this `result` may take effect later.
+pub fn may_still_arrive<E>(result: &Result<Response<Bytes>, WriteError<E>>) -> bool {
+    let text = |body: Bytes| String::from_utf8_lossy(&body).into_owned();
+    match result {
+        Ok(response) => matches!(
+            check(response.clone().map(text)),
+            Err(UploadError::InDoubt(_))
+        ),
+        Err(error) => matches!(error, WriteError::Origin(_)),
+    }
+}
+
 /// Returns `response` unless it reports an error, which a completion or copy can do with any status.
 pub(crate) fn check(response: Response<String>) -> Result<Response<String>, UploadError> {
     let status = response.status();
@@ -110,8 +123,9 @@ impl<E: std::error::Error + Send + Sync + 'static> From<WriteError<E>> for Uploa
                 Self::Conflict
             }
             WriteError::InvalidKey | WriteError::Unsupported => Self::Rejected(error.to_string()),
-            WriteError::Origin(OriginError::Denied(status)) => Self::Denied(status.to_string()),
-            WriteError::Origin(error @ OriginError::Throttled(_)) => Self::Refused(error),
+            WriteError::Origin(OriginError::Denied(status))
+            | WriteError::Refused(OriginError::Denied(status)) => Self::Denied(status.to_string()),
+            WriteError::Refused(error) => Self::Refused(error),
             WriteError::Origin(error) => Self::InDoubt(error),
         }
     }

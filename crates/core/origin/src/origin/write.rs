@@ -57,7 +57,7 @@ impl Origin {
             Backend::Store(store) => store,
             Backend::Simulated(source) => {
                 let request = forward::buffered(request, body).await?;
-                let slot = self.client.acquire().await?;
+                let slot = self.client.acquire().await.map_err(WriteError::Refused)?;
                 let response = source.write(&String::from_utf8_lossy(key), request).await;
                 self.client.record_once(
                     &slot,
@@ -141,7 +141,7 @@ impl Origin {
         &self,
         result: Result<T, WriteError<E>>,
     ) -> Result<T, WriteError<E>> {
-        if let Err(WriteError::Origin(error)) = &result {
+        if let Err(WriteError::Refused(error) | WriteError::Origin(error)) = &result {
             self.client.metrics.record_error(error);
         }
         result

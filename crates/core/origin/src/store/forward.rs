@@ -129,7 +129,7 @@ pub(crate) async fn forward<E>(
     // A request without a body is complete with its headers, so it has to be checked first.
     let mut piece = body.next().await?;
 
-    let slot = client.acquire().await?;
+    let slot = client.acquire().await.map_err(WriteError::Refused)?;
     let signing = async {
         let Some(bucket) = store.s3().await? else {
             return Ok(None);
@@ -148,7 +148,8 @@ pub(crate) async fn forward<E>(
         let signed = bucket.request(method, &path, &query, headers).await;
         signed.map(Some)
     };
-    let signed = client.within_timeout(signing).await?;
+    let signed = client.within_timeout(signing).await;
+    let signed = signed.map_err(WriteError::Refused)?;
     let mut signed = signed.ok_or(WriteError::Unsupported)?;
     if length > 0 || matches!(request.method, Method::PUT | Method::POST) {
         signed.headers_mut().insert(CONTENT_LENGTH, length.into());
@@ -171,8 +172,9 @@ pub(crate) async fn forward<E>(
             let framed = framing.encode(piece, trailers);
             let framed = framed.ok_or(WriteError::IncompleteBody)?;
             let sent = clock::within(timeout, sender.send(framed)).await;
+            let sent = sent.ok_or_else(|| WriteError::Refused(silence(timeout)))?;
             // If the receiver is gone, the response or its error says why.
-            if sent.ok_or_else(|| silence(timeout))?.is_err() || body.is_finished() {
+            if sent.is_err() || body.is_finished() {
                 break;
             }
             // The time spent waiting for a slow client does not count toward the origin's limit.
@@ -184,9 +186,11 @@ pub(crate) async fn forward<E>(
         tokio::time::sleep(commit_timeout).await;
         Ok::<_, WriteError<E>>(silence(commit_timeout))
     };
+    let mut is_unreachable = false;
     let response = tokio::select! {
         biased;
         response = store.pool.send(signed.map(|()| outgoing)) => {
+            is_unreachable = response.as_ref().is_err_and(|error| error.is_connect());
             response.map_err(OriginError::unavailable)
         }
         silent = feeding => Err(silent?),
@@ -195,7 +199,12 @@ pub(crate) async fn forward<E>(
         &slot,
         response.as_ref().map(|it| (it.status(), it.headers())),
     );
-    let (head, incoming) = response?.into_parts();
+    let (head, incoming) = match response {
+        Err(error) if is_unreachable || !body.is_finished() => {
+            return Err(WriteError::Refused(error));
+        }
+        response => response?.into_parts(),
+    };
     let (mut incoming, mut document) = (incoming.into_data_stream(), BytesMut::new());
     loop {
         let next = clock::within(commit_timeout, incoming.try_next()).await;

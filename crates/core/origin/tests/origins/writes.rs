@@ -8,11 +8,11 @@ use hyper::{Method, body::Frame};
 use infinicache_origin::{
     ForwardRequest, Origin, OriginError,
     WriteCondition::{self, Always, IfAbsent, IfMatch},
-    WriteError,
+    WriteError, may_still_arrive,
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    net::{TcpListener, TcpStream},
+    net::{TcpListener, TcpSocket, TcpStream},
     time,
 };
 
@@ -198,6 +198,23 @@ async fn long_body_follows_100_continue() {
     let frames = stream::iter([Ok::<_, ()>(Frame::data(text.clone().into()))]);
     let (written, received) = tokio::join!(origin.forward(b"a", &request, frames), receive);
     assert!(written.unwrap().body() == "done" && received == text.as_bytes());
+}
+
+#[tokio::test]
+async fn write_without_a_connection_cannot_arrive() {
+    // The socket does not listen.
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let origin = open(&format!(
+        "s3://bucket/{{key}} origin-endpoint=http://{} origin-anonymous=true",
+        socket.local_addr().unwrap()
+    ));
+    let request = ForwardRequest {
+        method: Method::DELETE,
+        ..ForwardRequest::default()
+    };
+    let written = origin.forward(b"a", &request, body(&[])).await;
+    assert!(written.is_err() && !may_still_arrive(&written));
 }
 
 #[tokio::test]
