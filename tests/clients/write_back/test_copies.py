@@ -1,6 +1,7 @@
 """Copies and renames in a write-back bucket, which the origin makes itself."""
 
 import random
+import threading
 
 from mirrors.system import MIB, until
 
@@ -38,13 +39,21 @@ class Copies(ScriptedCase):
         self.assertEqual(self.moved_bytes, 0)
         self.assert_copies_are_conditional()
 
-    def test_copy_that_may_still_arrive_is_not_acknowledged(self) -> None:
-        self.start()
+    def test_copy_that_arrives_late_undoes_no_later_write(self) -> None:
+        self.start(",survive=nodes,origin-timeout=2s")
         self.origin.put("source", SMALL)
-        self.once("copy", lambda _: error(504))
-        with self.fails("InternalError"):
-            self.s3.copy_object(Bucket="ckpt", Key="copy", CopySource="ckpt/source")
-        self.assertEqual(self.kinds("copy").count("copy"), 1)
+        late: list[Reply] = []
+
+        def delay(request: Request) -> Reply:
+            threading.Timer(3, lambda: late.append(request.forward())).start()
+            return error(504)
+
+        self.once("copy", delay)
+        self.s3.copy_object(Bucket="ckpt", Key="copy", CopySource="ckpt/source")
+        self.put("copy", b"newer")
+        self.flush()
+        until(lambda: late, "the first attempt arrives")
+        self.assert_origin_has({"source": SMALL, "copy": b"newer"})
 
     def test_written_source_is_renamed_without_the_origin_and_uploaded_once(self) -> None:
         self.start(",survive=nodes,backlog=30MiB")

@@ -81,6 +81,9 @@ impl ThroughReason {
 /// How long the leader keeps a [`Claim`] after the last request about it.
 pub const CLAIM_LIFETIME: Duration = Duration::from_secs(15);
 
+/// The interval at which a gateway renews a [`Claim`] on a key.
+pub const CLAIM_RENEWAL: Duration = Duration::from_secs(5);
+
 /// A writer's claim to room in a backlog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claim {
@@ -105,6 +108,17 @@ pub enum Purpose {
     /// A change that the sender makes at the origin. It needs no room, but until it ends the leader
     /// cannot evaluate a condition on its key.
     Through,
+}
+
+/// A change that its sender is about to make at the origin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OrderedBypass {
+    /// The [`Claim::id`] of its claim with [`Purpose::Through`].
+    pub id: u64,
+    /// Why it is not written back, if its bucket has a backlog.
+    pub reason: ThroughReason,
+    /// The [`Pending::before`] of the first reply, if there was one.
+    pub before: Option<Version>,
 }
 
 /// The leader's confirmation of a claim on a key that is being changed at the origin.
@@ -171,6 +185,9 @@ pub enum BacklogRequest {
     Bypass(ThroughReason),
     /// Asks that again, with the [`Pending::before`] of the first reply.
     BypassAfter(Version),
+    /// Like those two, but also waits for the earlier claims on the key, and makes its later changes wait until this
+    /// claim ends. In a bucket without a backlog, [`BacklogReply::Declined`] lets the change begin.
+    BypassInOrder(OrderedBypass),
     /// Asks whether the writes before this version, or all so far, are flushed. The key is a prefix.
     Flush(Option<Version>),
     /// Gives up the writes that are lost or that the origin rejects. The key is `BUCKET/`.

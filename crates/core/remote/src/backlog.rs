@@ -6,7 +6,7 @@ use infinicache_host::boxed;
 use infinicache_wire::{
     Version,
     control::{Capability, ControlCommand},
-    write_back::{BacklogReply, BacklogRequest, Claim, Hold, Purpose},
+    write_back::{BacklogReply, BacklogRequest, Claim, Hold, OrderedBypass, Purpose},
 };
 
 use crate::leader_client::LeaderClient;
@@ -54,6 +54,27 @@ impl LeaderClient {
             Some(_) => Ok(None),
             None => self.reserve_backlog(key, claim).await.map(|_| None),
         }
+    }
+
+    /// Asks whether a change of `key` at its origin may begin. An older leader considers only its backlog.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request does.
+    pub async fn bypass_in_order(
+        &self,
+        key: &Bytes,
+        bypass: OrderedBypass,
+    ) -> Result<BacklogReply, Error> {
+        let asking = self.backlog(key, BacklogRequest::BypassInOrder(bypass));
+        if let Some(reply) = self.if_capable(Capability::OrderedBypasses, asking).await? {
+            return Ok(reply);
+        }
+        let request = match bypass.before {
+            Some(before) => BacklogRequest::BypassAfter(before),
+            None => BacklogRequest::Bypass(bypass.reason),
+        };
+        self.backlog(key, request).await
     }
 
     /// Queues a delete that needs no order among its like. An older leader queues an ordinary one.

@@ -132,12 +132,7 @@ impl Inquiry<'_> {
                 .upload_of_part(&self.parts_prefix(upload));
         }
         if claim.purpose == Purpose::Through {
-            self.backlog.bypasses.lock().insert(
-                self.key,
-                claim.id,
-                self.cache.objects.next_version(),
-                clock::now(),
-            );
+            self.cache.renew_claim(self.key, claim.id);
         }
         self.backlog.ledger.lock().renew(claim.id, clock::now());
         BacklogReply::Ready
@@ -145,10 +140,6 @@ impl Inquiry<'_> {
 
     /// Frees the room or the place of `claim`.
     pub(crate) fn release(&self, claim: Claim) -> BacklogReply {
-        if claim.purpose == Purpose::Through {
-            self.backlog.bypasses.lock().remove(claim.id, clock::now());
-            return BacklogReply::Ready;
-        }
         self.backlog.ledger.lock().release(claim.id);
         // For a part that has gone to the origin, this may be the upload's only sign of life.
         self.renew(claim)

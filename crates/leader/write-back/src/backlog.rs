@@ -2,10 +2,10 @@
 //!
 //! - [`queue`]: the entries of one bucket;
 //! - [`group`]: the entries that are being committed;
-//! - [`bypasses`]: the keys that are being changed at its origin;
+//! - [`bypasses`]: the keys that are being changed at their origins, also in buckets without a backlog;
 //! - [`ledger`]: who has its room, and who waits for some.
 
-mod bypasses;
+pub(crate) mod bypasses;
 pub(crate) mod group;
 pub(crate) mod ledger;
 pub(crate) mod queue;
@@ -28,7 +28,7 @@ use infinicache_wire::{MemberId, write_back::WriteBackOptions};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use self::{ledger::Ledger, queue::Queue};
-use crate::keys::{EntryKey, backlog_of};
+use crate::keys::{EntryKey, backlog_of, claim_of};
 
 /// The error for a read of a write whose head is gone, until the flusher has noticed that.
 pub(crate) const VANISHED: &str = "the nodes that had a recent write have just failed";
@@ -40,6 +40,8 @@ pub struct Backlogs {
     /// Lets the reads of a cache without backlogs skip the lock.
     has_any: AtomicBool,
     by_bucket: RwLock<BTreeMap<String, Arc<Backlog>>>,
+    /// Locked after a queue.
+    pub(crate) bypasses: Mutex<bypasses::Bypasses>,
 }
 
 /// The backlog of one bucket.
@@ -55,7 +57,6 @@ pub(crate) struct Backlog {
     pub(crate) waiting: Mutex<VecDeque<group::Waiting>>,
     /// Locked before `queue`.
     pub(crate) ledger: Mutex<Ledger>,
-    pub(crate) bypasses: Mutex<bypasses::Bypasses>,
     /// When a gateway of release 0.2 was last admitted. It cannot go through if the pool is full.
     pub(crate) old_gateway_seen: Mutex<Option<Instant>>,
     /// The number of parts and entries that the origin has accepted.
@@ -76,6 +77,7 @@ impl Backlogs {
             parity,
             has_any: AtomicBool::new(false),
             by_bucket: RwLock::default(),
+            bypasses: Mutex::default(),
         };
         for (bucket, options) in buckets {
             backlogs.get_or_add(bucket, Some(*options));
@@ -94,7 +96,6 @@ impl Backlogs {
             },
             tail: tokio::sync::Mutex::default(),
             ledger: Mutex::default(),
-            bypasses: Mutex::default(),
             old_gateway_seen: Mutex::default(),
             progress: AtomicU64::new(0),
             largest_chunk: AtomicU64::new(0),
@@ -111,10 +112,13 @@ impl Backlogs {
             .clone()
     }
 
-    /// Rebuilds the queues from the objects on the nodes.
+    /// Rebuilds the queues and the claims from the objects on the nodes.
     pub(crate) fn rebuild(&self, objects: &[RecoveredObject<MemberId>]) {
         let mut found = BTreeMap::<_, (_, Vec<_>)>::new();
         for object in objects {
+            if let Some((owner, id)) = claim_of(&object.key) {
+                self.bypasses.lock().recover(owner, id, clock::now());
+            }
             if let Some(bucket) = backlog_of(&object.key)
                 && !fail_point("backlog_is_recovered")
             {
@@ -158,6 +162,9 @@ impl Backlogs {
 
 impl ObjectOwner for Backlogs {
     fn role_of(&self, key: &[u8]) -> Option<Role> {
+        if claim_of(key).is_some() {
+            return Some(Role::Journal(None));
+        }
         backlog_of(key)?;
         // A release without write-back would lose an acknowledged write, so it must not take over.
         let older = EntryKey::decode(key).map(|entry| {

@@ -21,10 +21,10 @@ use crate::{
         queue::{Entry, OLD_WINDOW, State},
     },
     cached::replace_cached,
-    decisions,
+    claims, decisions,
     keys::{EntryKey, cursor_key},
     store::{Head, intact, is_pool_stopping, store_name},
-    transfer::{conditions::ConditionForms, confirm::SETTLE_TIMEOUTS, state::Transfer},
+    transfer::{conditions::ConditionForms, state::Transfer},
     write_back::WriteBack,
 };
 
@@ -47,13 +47,13 @@ const BATCH: usize = 128;
 /// The pause after a search for losses as a multiple of its duration, which limits it to a twentieth of a core.
 const PAUSE_FACTOR: u32 = 20;
 
-/// Flushes all backlogs, once the cache is open. Never returns.
+/// Flushes all backlogs and ends the claims of dead gateways, once the cache is open. Never returns.
 pub(crate) async fn run(cache: WriteBack) {
     while cache.objects.check_open().is_err() {
         time::sleep(TICK / 5).await;
     }
     let backlogs = cache.shared.backlogs.all();
-    let mut tasks = Vec::new();
+    let mut tasks = vec![claims::expire(&cache).boxed()];
     for backlog in &backlogs {
         let flusher = Flusher {
             cache: &cache,
@@ -62,7 +62,6 @@ pub(crate) async fn run(cache: WriteBack) {
         tasks.extend([flusher.flush().boxed(), flusher.monitor().boxed()]);
     }
     join_all(tasks).await;
-    std::future::pending::<()>().await;
 }
 
 #[derive(Clone, Copy)]
@@ -195,11 +194,17 @@ impl Flusher<'_> {
             }
             cache.update_backlog_mark();
             let now = clock::now();
-            let origin = cache.shared.sources.of(prefix.as_bytes());
-            let timeout = origin.map(|it| it.0.origin().timeout()).unwrap_or_default();
-            backlog.change(|it| it.settle(now, timeout * SETTLE_TIMEOUTS));
-            // That wait ends by itself, so no writer should time out during it.
-            if backlog.queue().is_settling() {
+            let settle_time = cache.settle_time(prefix.as_bytes());
+            backlog.change(|it| it.settle(now, settle_time));
+            let first = backlog
+                .queue()
+                .entries()
+                .next()
+                .map(|entry| entry.key.clone());
+            // These waits end by themselves, so no writer should time out during them.
+            if backlog.queue().is_settling()
+                || first.is_some_and(|key| cache.follows_claim(&key.owner, key.version))
+            {
                 backlog.progress.fetch_add(1, Relaxed);
             }
 

@@ -4,6 +4,7 @@
 //! entry    \0 | 0x80 | bucket/key | 0xff | sequence u64 | size u64 | version: 2 u64 | began: 2 u64 |
 //!              flags u8 | 'U'
 //! cursor   \0 | 0x80 | bucket/ | 0xff | 'C'
+//! claim    \0 | 0x80 | bucket/key | 0xff | id u64 | 'W'
 //! ```
 
 use bytes::{Buf, BufMut, Bytes};
@@ -13,6 +14,7 @@ use infinicache_wire::Version;
 const START: [u8; 2] = [0, 0x80];
 const END_OF_KEY: u8 = 0xff;
 const ENTRY: u8 = b'U';
+const CLAIM: u8 = b'W';
 const CURSOR: [u8; 2] = [END_OF_KEY, b'C'];
 
 /// The number of bytes after the object's key in that of an entry.
@@ -110,6 +112,22 @@ pub(crate) fn cursor_key(bucket: &str) -> Bytes {
     [&START, bucket.as_bytes(), b"/", &CURSOR].concat().into()
 }
 
+/// Returns the stored key of the record of the claim `id` on an object.
+pub(crate) fn claim_key(owner: &[u8], id: u64) -> Bytes {
+    [&entry_prefix(owner)[..], &id.to_le_bytes(), &[CLAIM]]
+        .concat()
+        .into()
+}
+
+/// Returns the stored key of the object and the ID of the claim, if `stored` is that of a claim's record.
+pub(crate) fn claim_of(stored: &[u8]) -> Option<(&[u8], u64)> {
+    let (owner, id) = stored
+        .strip_prefix(&START)?
+        .strip_suffix(&[CLAIM])?
+        .split_last_chunk()?;
+    Some((owner.strip_suffix(&[END_OF_KEY])?, u64::from_le_bytes(*id)))
+}
+
 /// Returns the bucket, if `stored` is the key of one of its entries or of its cursor.
 pub(crate) fn backlog_of(stored: &[u8]) -> Option<&str> {
     let of_cursor = || stored.strip_prefix(&START)?.strip_suffix(&CURSOR);
@@ -138,6 +156,9 @@ mod tests {
             let stored = key.encode();
             prop_assert_eq!(backlog_of(&stored), Some("b"));
             prop_assert_eq!(backlog_of(&key.owner), None);
+            let claim = claim_key(&key.owner, key.size);
+            prop_assert_eq!(claim_of(&claim), Some((&key.owner[..], key.size)));
+            prop_assert_eq!((backlog_of(&claim), claim_of(&stored)), (None, None));
             prop_assert_eq!(EntryKey::decode(&stored), Some(key));
             for end in 0..stored.len() {
                 EntryKey::decode(&stored[..end]);

@@ -7,7 +7,7 @@
 //! - `write_back`: the shared state; `backlog`: that of each bucket; `keys`: the keys of entries and cursors;
 //! - `requests`: `IC.BACKLOG`, and the commits of gateways; `reads` and `listing`: what clients see;
 //! - `bound`, `admission`: decide whether there is room for a write;
-//! - `claims`: tells a write that goes through whether another has overtaken it;
+//! - `claims`: orders a write that goes through among the changes of its key, also in a write-through bucket;
 //! - `risk`: judges whether the nodes keep it safe enough; `protect`: restores that;
 //! - `acknowledgement`: decides whether its writer has to wait for the flush;
 //! - `append`: commits an entry; `store`: writes entries and cursors to the nodes;

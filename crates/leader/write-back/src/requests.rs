@@ -14,7 +14,7 @@ use infinicache_wire::{
     compose::{ComposeReply, Composition, ValueVersion},
     control::CommitReply,
     pages::Offsets,
-    write_back::{BacklogReply, BacklogRequest, UNFLUSHED, UNORDERED},
+    write_back::{BacklogReply, BacklogRequest, Purpose, UNFLUSHED, UNORDERED},
 };
 
 use crate::{
@@ -41,8 +41,22 @@ impl WriteBack {
         request: BacklogRequest,
     ) -> Result<BacklogReply, Error> {
         let cache = &self.with(caller.clone());
-        let Some(backlog) = &cache.shared.backlogs.of(key) else {
-            return Ok(BacklogReply::Declined);
+        let backlog = cache.shared.backlogs.of(key);
+        // A write-through bucket has claims too.
+        let backlog = match (&request, &backlog) {
+            (BacklogRequest::BypassInOrder(bypass), _) => {
+                return cache.bypass_in_order(key, *bypass).await;
+            }
+            (BacklogRequest::Release(claim), _) if claim.purpose == Purpose::Through => {
+                cache.end_claim(key, claim.id).await;
+                return Ok(BacklogReply::Ready);
+            }
+            (BacklogRequest::Hold { id, .. }, None) => {
+                cache.renew_claim(key, *id);
+                return Ok(BacklogReply::Declined);
+            }
+            (_, None) => return Ok(BacklogReply::Declined),
+            (_, Some(backlog)) => backlog,
         };
         let inquiry = Inquiry {
             cache,
@@ -73,6 +87,7 @@ impl WriteBack {
                 inquiry.bypass(cache.objects.next_version())
             }
             BacklogRequest::BypassAfter(version) => inquiry.bypass(version),
+            BacklogRequest::BypassInOrder(_) => unreachable!("it needs no backlog"),
             BacklogRequest::Flush(Some(before))
                 if before.epoch != cache.objects.epoch()
                     && cache.shared.has_restarted_empty.load(Relaxed) =>
@@ -242,7 +257,7 @@ impl WriteBack {
         let key = &change.owner;
         let backlog = held.backlog_for_writes(key).ok_or(Error::NoWrite)?;
         if options.condition.is_some() || options.replaces.is_some() {
-            if backlog.bypasses.lock().contains(key, clock::now()) {
+            if self.bypasses().contains(key, clock::now()) {
                 let text = "another write of the key is on its way to the origin";
                 return Err(Error::Unreachable(text.into()));
             }

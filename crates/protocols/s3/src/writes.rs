@@ -3,7 +3,7 @@
 //! - [`destination`]: decides where a write goes; [`reservation`]: its room in a backlog;
 //! - [`mod@write`]: stores an object; [`compose`]: makes one of bytes that the cache has;
 //! - [`origin_key`], [`through`] and [`origin_retries`]: pass a request to an origin;
-//! - [`key_claim`]: keeps other writes of its key out of the backlog meanwhile;
+//! - [`key_claim`]: makes the other changes of its key wait meanwhile;
 //! - [`staging`]: caches what is passed on; [`segments`]: cuts a body into extents;
 //! - [`write_back`]: waits for the backlog of a bucket; [`origin_copy`]: has its origin make copies.
 

@@ -260,6 +260,7 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::BacklogLoss => hosts::play(world, backlog_hosts::loss(world.clone())).await,
         Directed::BacklogMark => hosts::play(world, backlog_leaders::mark(world.clone())).await,
         Directed::LapsedClaim => hosts::play(world, backlog_leaders::claim(world.clone())).await,
+        Directed::LateWrite => hosts::play(world, backlog_leaders::late_write(world.clone())).await,
         Directed::BacklogOnHosts => hosts::play(world, write_back::lost_host(world.clone())).await,
         Directed::Flush => internal_objects::flush(world).await,
         Directed::FullStore => store::full_store(world).await,

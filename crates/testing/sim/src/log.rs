@@ -27,6 +27,8 @@ use crate::{
 pub(crate) enum Report {
     Lost(String),
     GivenUp(String),
+    /// A write of this key has gone through although the nodes lack its claim.
+    Unrecorded(String),
     NewLeader,
 }
 
@@ -130,6 +132,7 @@ impl Log {
         match line.field("event") {
             "write_back_lost" => report(Report::Lost(line.field("key").into())),
             "write_back_abandoned" => report(Report::GivenUp(line.field("key").into())),
+            "claim_unrecorded" => report(Report::Unrecorded(line.field("key").into())),
             "value_removed" => {
                 let reason = line.field("reason");
                 // A removal that a client requested is covered by the reply to that client.

@@ -73,9 +73,19 @@ pub const RULES: &[Rule] = &[
         "a write that goes through waits for the earlier writes of its bucket",
     ),
     rule(
+        "bypass_waits_for_claims",
+        Directed::LateWrite,
+        "a write that goes through waits for the earlier claims on its key",
+    ),
+    rule(
         "changes_wait_for_key_leases",
         Directed::LeasedKey,
         "a change becomes visible only when no front can use a lease on its key",
+    ),
+    rule(
+        "claims_are_recorded",
+        Directed::LateWrite,
+        "a write goes through only once the nodes have its claim, from which a new leader learns of it",
     ),
     rule(
         "completion_ends_upload",
@@ -136,6 +146,11 @@ pub const RULES: &[Rule] = &[
         "distinct_indexes",
         Directed::Changes,
         "recovery counts only chunks with distinct indexes toward a value",
+    ),
+    rule(
+        "doubtful_claims_are_kept",
+        Directed::LateWrite,
+        "a gateway keeps its claim on a key for as long as an unanswered request may reach the origin",
     ),
     rule(
         "doubtful_writes_are_compared",
@@ -231,6 +246,11 @@ pub const RULES: &[Rule] = &[
         "flush_marker_goes_last",
         Directed::Flush,
         "a flush marker is deleted only after all flushed values",
+    ),
+    rule(
+        "flush_waits_for_claims",
+        Directed::LateWrite,
+        "a write is flushed only after the earlier claims on its key have ended",
     ),
     rule(
         "flushes_are_conditional",
@@ -581,6 +601,11 @@ pub const RULES: &[Rule] = &[
         "silence_is_no_loss",
         Directed::ManySilent,
         "an unresponsive member is not declared lost while values cannot be recovered without it",
+    ),
+    rule(
+        "silent_claims_settle",
+        Directed::LateWrite,
+        "the claim of a silent gateway lasts for as long as its request may reach the origin",
     ),
     rule(
         "silent_nodes_are_awaited",

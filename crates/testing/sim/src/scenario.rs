@@ -392,6 +392,8 @@ pub enum Directed {
     BacklogMark,
     /// The leader changes while a conditional write goes through.
     LapsedClaim,
+    /// A write that goes through gets stuck in the network, and its gateway or the leader dies.
+    LateWrite,
     /// A backlog waits in a pool that is otherwise idle and nearly empty.
     IdleBacklog,
     /// A parked value is deleted while the store is full, and everything is killed.
@@ -507,6 +509,7 @@ impl Directed {
         Self::BacklogLoss,
         Self::BacklogMark,
         Self::LapsedClaim,
+        Self::LateWrite,
         Self::IdleBacklog,
         Self::FullStore,
         Self::ConditionalWrites,
@@ -543,6 +546,7 @@ impl Directed {
                 | Self::BacklogLoss
                 | Self::BacklogMark
                 | Self::LapsedClaim
+                | Self::LateWrite
                 | Self::IdleBacklog
         )
     }
@@ -570,6 +574,7 @@ impl Directed {
             Self::FrozenWorker
             | Self::BacklogMark
             | Self::LapsedClaim
+            | Self::LateWrite
             | Self::UnheardSuccessor
             | Self::UnwitnessedMembers
             | Self::NeededMember
@@ -661,6 +666,7 @@ impl Directed {
             | Self::ReplacedSource
             | Self::FullBacklog
             | Self::LapsedClaim
+            | Self::LateWrite
             | Self::IdleBacklog
             | Self::Uncommitted => Faults::Within,
             // These scenarios depend on an order of events that long random delays would break.

@@ -20,6 +20,8 @@ pub enum Capability {
     Reservations,
     /// Its confirmed claims on keys.
     Holds,
+    /// Its order among the writes of a key that go through.
+    OrderedBypasses,
     /// Its deletes that need no order among their like.
     UnorderedDeletes,
     /// Its lists of writes, and decisions about single ones.
@@ -54,6 +56,7 @@ impl Capabilities {
                 Backlog,
                 Reservations,
                 Holds,
+                OrderedBypasses,
                 UnorderedDeletes,
                 Decisions,
                 Contents,

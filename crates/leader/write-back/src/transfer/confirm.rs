@@ -17,9 +17,6 @@ use super::{
     state::{Target, Transfer},
 };
 
-/// For how many of its timeouts an origin is assumed to act on a request that it has not answered.
-pub(crate) const SETTLE_TIMEOUTS: u32 = 3;
-
 /// The requests for one entry that may have taken effect.
 #[derive(Default)]
 pub(super) struct Unconfirmed {
@@ -64,7 +61,7 @@ impl Unconfirmed {
     /// Returns whether a late request could undo the next change of the key.
     pub(super) fn may_still_arrive(&self, origin: &Origin) -> bool {
         let last = self.unanswered_at.max(self.inherited_at);
-        last.is_some_and(|at| clock::now() < at + origin.timeout() * SETTLE_TIMEOUTS)
+        last.is_some_and(|at| clock::now() < at + origin.settle_time())
     }
 
     /// Returns whether `info` is known to be a later version than the one before the first request.

@@ -4,6 +4,7 @@ use std::io;
 
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream};
+use infinicache_host::fail_point;
 use infinicache_origin::{OriginError, Publication, UploadError, WriteCondition};
 
 use super::{
@@ -25,10 +26,16 @@ impl Transfer {
         request: Request<'_>,
         unconfirmed: &mut Unconfirmed,
     ) -> Result<String, UploadError> {
+        let follows_claim = || {
+            self.cache.follows_claim(&self.key.owner, self.key.version)
+                && !fail_point("flush_waits_for_claims")
+        };
         // Until then, an earlier request may still change what the lookup finds.
         self.backlog
             .until(|queue| {
-                queue.is_first_of_object(&self.key) && !queue.is_in_doubt(&self.key.owner)
+                queue.is_first_of_object(&self.key)
+                    && !queue.is_in_doubt(&self.key.owner)
+                    && !follows_claim()
             })
             .await;
         let mut current = self.look_up(target).await?;

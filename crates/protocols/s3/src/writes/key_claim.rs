@@ -1,6 +1,14 @@
-//! Keeps conditional writes of a key out of the backlog while a request changes it at the origin.
+//! Claims a key for as long as a request may change it at the origin.
+//!
+//! Meanwhile the later changes of the key stay away from the origin, and conditional ones out of the backlog.
 
-use std::sync::Arc;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use bytes::Bytes;
 use http::{HeaderMap, header};
@@ -8,17 +16,22 @@ use infinicache_host::{clock, random, task};
 use infinicache_http::Store;
 use infinicache_wire::{
     Version,
-    write_back::{BacklogRequest, CLAIM_LIFETIME, Claim, Continuity, Purpose},
+    write_back::{BacklogRequest, CLAIM_RENEWAL, Claim, Continuity, Purpose},
 };
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::{sync::oneshot, time};
 
-use crate::error::{Result, S3Error};
+use crate::{
+    buckets::WriteMode,
+    error::{Result, S3Error},
+};
 
 /// A claim that is renewed until this is dropped. If the process dies, the leader lets it expire.
 pub(crate) struct KeyClaim {
     holder: Arc<Holder>,
+    mode: WriteMode,
     is_conditional: bool,
+    is_in_doubt: AtomicBool,
     _release: oneshot::Sender<()>,
 }
 
@@ -31,8 +44,14 @@ struct Holder {
 }
 
 impl KeyClaim {
-    /// Tells the leader that a request with `headers` is about to change `stored_key` at the origin.
-    pub(crate) async fn new(store: &Store, stored_key: Bytes, headers: &HeaderMap) -> Result<Self> {
+    /// Claims `stored_key` for a request with `headers`. Without a backlog, the leader learns of that only when
+    /// the request asks whether it may begin.
+    pub(crate) async fn new(
+        store: &Store,
+        stored_key: Bytes,
+        headers: &HeaderMap,
+        mode: WriteMode,
+    ) -> Result<Self> {
         let holder = Arc::new(Holder {
             store: store.clone(),
             stored_key,
@@ -46,34 +65,51 @@ impl KeyClaim {
         let (_release, mut released) = oneshot::channel();
         let renewing = holder.clone();
         task::spawn(async move {
-            while clock::within(CLAIM_LIFETIME / 3, &mut released)
-                .await
-                .is_none()
-            {
+            while clock::within(CLAIM_RENEWAL, &mut released).await.is_none() {
                 // The next confirmation reports what a failed one has missed.
                 let _ = renewing.confirm().await;
             }
             renewing.release().await;
         });
-        holder.confirm().await?;
+        if mode == WriteMode::Back {
+            holder.confirm().await?;
+        }
         Ok(Self {
             holder,
+            mode,
+            is_in_doubt: AtomicBool::new(false),
             is_conditional: headers.contains_key(header::IF_MATCH)
                 || headers.contains_key(header::IF_NONE_MATCH),
             _release,
         })
     }
 
-    /// Ends the claim before the client's next request can arrive, which a drop does not ensure. The
-    /// cached object must already be invalidated.
+    pub(crate) fn id(&self) -> u64 {
+        self.holder.claim.id
+    }
+
+    /// Keeps the claim for `settle_time`, because its request may still arrive.
+    pub(crate) fn keep_in_doubt(self: Arc<Self>, settle_time: Duration) {
+        self.is_in_doubt.store(true, Relaxed);
+        task::spawn(async move {
+            time::sleep(settle_time).await;
+            drop(self);
+        });
+    }
+
+    /// Ends the claim before the client's next request can arrive, which a drop does not ensure, unless it
+    /// is in doubt. The cached object must already be invalidated.
     ///
     /// # Errors
     ///
     /// Fails if the origin `has_accepted` the request, but the client must not be told so: a conditional
     /// write in the backlog may have missed it.
     pub(crate) async fn end(&self, has_accepted: bool) -> Result<()> {
+        if self.is_in_doubt.load(Relaxed) {
+            return Ok(());
+        }
         let mut continuity = Continuity::Unbroken;
-        if has_accepted {
+        if has_accepted && self.mode == WriteMode::Back {
             if self.holder.confirm().await.is_err() {
                 continuity = Continuity::Unknown;
             }

@@ -113,11 +113,7 @@ pub(crate) async fn object(
                 .boxed()
                 .await;
         }
-        // Only an error of the origin itself is retried. An attempt without its answer may still arrive, and undo a
-        // later write, so its client must not be told that all went well.
-        Through::new(call, target.clone())
-            .copy_version(&version)
-            .await
+        with_retries(|| Through::new(call, target.clone()).copy_version(&version)).await
     };
     of_current_version(call, source, copy).await
 }

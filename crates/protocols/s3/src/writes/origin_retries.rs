@@ -12,7 +12,7 @@ use futures_util::{
 use http::{HeaderMap, Method, Response};
 use hyper::body::Frame;
 use infinicache_host::{backoff::Backoff, clock};
-use infinicache_origin::{ForwardRequest, xml};
+use infinicache_origin::{ForwardRequest, WriteError, xml};
 
 use crate::{
     error::{Result, S3Error},
@@ -41,7 +41,7 @@ pub(crate) async fn forward(
     key: &OriginKey,
     request: &ForwardRequest,
     mut frames: Frames,
-) -> Result<Response<Bytes>> {
+) -> Result<Response<Bytes>, WriteError<io::Error>> {
     let send = |frames: Frames| key.origin.forward_with_checksum(&key.name, request, frames);
     // A condition could fail because of the first attempt.
     let is_repeatable = matches!(request.method, Method::PUT | Method::DELETE)
@@ -49,11 +49,11 @@ pub(crate) async fn forward(
         && !request.headers.contains_key("if-match")
         && !request.headers.contains_key("if-none-match");
     if !is_repeatable {
-        return Ok(send(frames).await?);
+        return send(frames).await;
     }
     let mut bytes = Vec::new();
     let mut trailers = HeaderMap::new();
-    while let Some(frame) = frames.try_next().await? {
+    while let Some(frame) = frames.try_next().await.map_err(WriteError::Body)? {
         match frame.into_data() {
             Ok(piece) => bytes.extend_from_slice(&piece),
             Err(frame) => trailers = frame.into_trailers().unwrap_or_default(),
@@ -75,13 +75,10 @@ pub(crate) async fn forward(
         return Ok(response);
     }
     RETRY.after(0).sleep().await;
-    Ok(send(body()).await?)
+    send(body()).await
 }
 
 /// Repeats `request` after a server error. `SlowDown` is left to the client, which may have waited long.
-///
-/// A failed attempt may still arrive, so this is only for the requests of a multipart upload: they do nothing once
-/// it has ended.
 pub(crate) async fn with_retries<T, F: Future<Output = Result<T>>>(
     request: impl Fn() -> F,
 ) -> Result<T> {

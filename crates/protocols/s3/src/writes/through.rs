@@ -15,12 +15,14 @@ use futures_util::{
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use hyper::body::Frame;
-use infinicache_host::task;
+use infinicache_host::{fail_point, task};
 use infinicache_http::{Response, Store, etag_matches};
-use infinicache_origin::{CopySource, ForwardRequest, OriginError, WriteCondition, xml};
+use infinicache_origin::{
+    CopySource, ForwardRequest, OriginError, WriteCondition, may_still_arrive, xml,
+};
 use infinicache_wire::{
     attributes::ETAG,
-    write_back::{BacklogRequest, ORIGIN_ETAG, ThroughReason},
+    write_back::{BacklogRequest, ORIGIN_ETAG, OrderedBypass, ThroughReason},
 };
 use tokio::sync::oneshot;
 
@@ -376,29 +378,28 @@ impl Through {
     /// Keeps conditional writes of the key out of the backlog until this change has ended. It must
     /// precede [`Self::follow_backlog`], which waits for those that are already there.
     async fn claim_key(&mut self) -> Result<()> {
-        if self.bucket.mode == WriteMode::Back {
-            let claim = KeyClaim::new(
-                &self.store,
-                self.key.stored_key.clone(),
-                &self.request.headers,
-            )
-            .await?;
-            self.claim = Some(Arc::new(claim));
-        }
+        let key = self.key.stored_key.clone();
+        let claim = KeyClaim::new(&self.store, key, &self.request.headers, self.bucket.mode);
+        self.claim = Some(Arc::new(claim.await?));
         Ok(())
     }
 
     /// Waits until the origin has all earlier writes of the bucket, which may be left from when it had
-    /// `write=back`. Then replaces their ETags in the request's conditions by the origin's own.
+    /// `write=back`, and until no earlier request can change a claimed key. Then replaces the ETags of those
+    /// writes in the request's conditions by the origin's own.
     async fn follow_backlog(&mut self) -> Result<()> {
         let OriginKey {
             stored_key, name, ..
         } = &self.key;
-        match self
-            .waiter
-            .wait(stored_key, BacklogRequest::Bypass(self.reason))
-            .await
-        {
+        let request = match &self.claim {
+            Some(claim) => BacklogRequest::BypassInOrder(OrderedBypass {
+                id: claim.id(),
+                reason: self.reason,
+                before: None,
+            }),
+            None => BacklogRequest::Bypass(self.reason),
+        };
+        match self.waiter.wait(stored_key, request).await {
             Ok(true) => {}
             // The user of a front that only writes through need not be allowed this command.
             Err(error)
@@ -481,12 +482,20 @@ impl Through {
             // If the body is held for its MD5, the client sees no progress while a slow origin takes it.
             self.waiter.keep_alive();
         }
+        let claim = self.claim.clone();
         let sending = async move {
-            if needs_checksum {
+            let result = if needs_checksum {
                 origin_retries::forward(&key, &request, frames).await
             } else {
-                Ok(key.origin.forward(&key.name, &request, frames).await?)
+                key.origin.forward(&key.name, &request, frames).await
+            };
+            if let Some(claim) = claim
+                && may_still_arrive(&result)
+                && !fail_point("doubtful_claims_are_kept")
+            {
+                claim.keep_in_doubt(key.origin.settle_time());
             }
+            Ok(result?)
         }
         .boxed();
         let response = if is_write && !is_about_parts && !is_about_tags {

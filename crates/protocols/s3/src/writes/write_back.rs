@@ -9,8 +9,8 @@ use infinicache_http::{Heartbeat, Object, Response, Store};
 use infinicache_wire::{
     Version, s3_direct,
     write_back::{
-        BacklogReply, BacklogRequest, ORDER_HEADER, ORIGIN_ETAG, Pending, ThroughReason, UNFLUSHED,
-        UNNAMED_LOSS, UNORDERED,
+        BacklogReply, BacklogRequest, ORDER_HEADER, ORIGIN_ETAG, OrderedBypass, Pending,
+        ThroughReason, UNFLUSHED, UNNAMED_LOSS, UNORDERED,
     },
 };
 use tokio::time;
@@ -145,12 +145,24 @@ impl Waiter {
         let leader = self.store.connect().await?;
         let mut wait = self.begin();
         loop {
-            let pending = match leader.backlog(key, request.clone()).await? {
+            let reply = match request {
+                BacklogRequest::BypassInOrder(bypass) => {
+                    leader.bypass_in_order(key, bypass).await?
+                }
+                _ => leader.backlog(key, request.clone()).await?,
+            };
+            let pending = match reply {
                 BacklogReply::Pending(pending) => pending,
                 reply => return Ok(reply == BacklogReply::Ready),
             };
             request = match request {
                 BacklogRequest::Bypass(_) => BacklogRequest::BypassAfter(pending.before),
+                BacklogRequest::BypassInOrder(bypass) => {
+                    BacklogRequest::BypassInOrder(OrderedBypass {
+                        before: Some(pending.before),
+                        ..bypass
+                    })
+                }
                 BacklogRequest::Flush(_) => BacklogRequest::Flush(Some(pending.before)),
                 other => other,
             };

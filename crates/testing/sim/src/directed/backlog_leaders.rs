@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     audit,
-    draw::chance,
+    draw::{chance, one_of},
     history::BUCKET,
     platform::{kill_node, kill_proxy, leader_client, start_proxy},
     s3::{self, Request},
@@ -127,6 +127,44 @@ pub(super) async fn claim(world: Arc<World>) -> Outcome {
         // The next round needs a follower that has never led.
         until(|| !leader.process.is_alive()).await;
         pause(8_000, 9_000).await;
+    }
+    writer.end().await
+}
+
+/// A write that has failed on its way to the origin must not undo the next one, even if its gateway dies.
+pub(super) async fn late_write(world: Arc<World>) -> Outcome {
+    world.witness.make_reliable(20);
+    let settings = one_of(&[",survive=nodes", ",write=through"]);
+    let mut writer = Writer::begin(&world, settings).await?;
+    for name in ["a", "b"] {
+        let gateway = one_of(&roles(&world).await?);
+        let late = writer.expect(name, Some(SMALL));
+        let next = writer.expect(name, Some(SMALL));
+        writer.origin().delays_next = true;
+        let dying = async {
+            until(|| writer.origin().delayed.is_some()).await;
+            if chance(60) {
+                replace(&world, &gateway);
+            }
+        };
+        let _ = join(s3::put_through(gateway.s3(), name, late), dying).await;
+        if writer.origin().delayed.is_none() {
+            return Err("the first write has not left its gateway".into());
+        }
+
+        let mode = one_of(&["back", "through"]);
+        let put = |at| {
+            let request = Request::new("PUT", name).header("x-infinicache-write", mode);
+            request.body(next.clone()).send(at)
+        };
+        let arriving = async {
+            // Later than a claim lapses, but within three timeouts of the origin.
+            pause(20_000, 25_000).await;
+            writer.origin().deliver();
+        };
+        join(writer.repeat(put), arriving).await.0?;
+        writer.until_flushed().await?;
+        writer.wake().await?;
     }
     writer.end().await
 }

@@ -20,14 +20,21 @@ use super::{
 };
 use crate::{
     draw::{chance, pick},
-    history::now,
+    history::{Millis, now},
     s3::{Failure, MAX_MD5_ETAG_BYTES, Request, Response, bucket_client, completion_document},
+    scenario::{Faults, Saves},
     values::{STAMP_INTERVAL, bytes_of, id_of, id_of_range, length_of},
     writable_origin::content_md5,
 };
 
 /// The error code of status 507.
 const NO_ROOM: &str = "InsufficientStorage";
+
+/// The error that stands for the death of a request's gateway.
+const DEAD_GATEWAY: &str = "the gateway has died";
+
+/// The time within which a write must fail for its claim to outlast a late request, even without a renewal.
+const FRESH_CLAIM: Millis = 8_000;
 
 /// Returns the key that the cache has for an object.
 pub(super) fn cache_key(key: &str) -> String {
@@ -90,12 +97,21 @@ impl Job {
             ),
             Effect::Delete => ("delete", send(start("DELETE", key)).await),
         };
+        let goes_through = asks_through || bucket_of(key) == THROUGH;
+        // Otherwise the request may still be on its way to the gateway. The library's errors do not tell.
+        let has_ended = matches!(result, Err(Failure::Error(_))) && kind != "library put";
+        // Faults of the pool can also delay a commit on its way to the leader, or a claim's renewals.
+        let is_ordered = self.plan.saves != Saves::FailingPool
+            || self.world.faults == Faults::Within && goes_through && now() - began < FRESH_CLAIM;
+        if has_ended && is_ordered {
+            self.state().ledger.fail(now(), key, index);
+        }
         match (&result, &effect) {
             (Ok(_), _) => {
                 self.world.count(kind);
                 self.world.history().acknowledged += 1;
                 self.state().ledger.acknowledge(now(), key, index);
-                if asks_through || bucket_of(key) == THROUGH {
+                if goes_through {
                     self.world.count("write through");
                     self.record(key, Event::WrittenThrough);
                 }
@@ -191,10 +207,16 @@ impl Job {
                 sleep(Duration::from_secs(2)).await;
             }
         };
-        tokio::select! {
+        let result = tokio::select! {
             biased;
             () = death => Err(Failure::Broken),
             result = Box::pin(exchange(run.s3())) => result,
+        };
+        match result {
+            Err(Failure::Broken) if !run.process.is_alive() => {
+                Err(Failure::Error(DEAD_GATEWAY.into()))
+            }
+            result => result,
         }
     }
 

@@ -50,12 +50,19 @@ struct Write {
     effect: Effect,
     began: Millis,
     acknowledged: Option<Millis>,
+    /// When it failed, if it may not undo the writes that began afterwards.
+    failed: Option<Millis>,
     is_given_up: bool,
 }
 
 impl Write {
     fn latest_effect(&self) -> Millis {
         self.acknowledged.unwrap_or(Millis::MAX)
+    }
+
+    /// Returns whether it may take effect after an acknowledged write that `began` at a time.
+    fn may_follow(&self, began: Millis) -> bool {
+        self.failed.unwrap_or(self.latest_effect()) >= began
     }
 
     fn is_promised_before(&self, time: Millis) -> bool {
@@ -99,6 +106,7 @@ impl Ledger {
             effect,
             began: at,
             acknowledged: None,
+            failed: None,
             is_given_up: false,
         });
         writes.len() - 1
@@ -106,6 +114,19 @@ impl Ledger {
 
     pub(crate) fn acknowledge(&mut self, at: Millis, key: &str, index: usize) {
         self.writes.get_mut(key).expect("the write has begun")[index].acknowledged = Some(at);
+    }
+
+    /// Records a failure after which a write may still take effect, but not after a later one.
+    pub(crate) fn fail(&mut self, at: Millis, key: &str, index: usize) {
+        self.writes.get_mut(key).expect("the write has begun")[index].failed = Some(at);
+    }
+
+    /// Lets the failed writes of `key` that began by a time take effect in any order.
+    pub(crate) fn excuse_failures(&mut self, at: Millis, key: &str) {
+        let writes = self.writes.get_mut(key).into_iter().flatten();
+        for write in writes.filter(|write| write.began <= at) {
+            write.failed = None;
+        }
     }
 
     pub(crate) fn record(&mut self, at: Millis, key: &str, event: Event) {
@@ -297,7 +318,7 @@ impl Ledger {
         let replaced_before = last.map_or(0, |write| write.began);
         let current = writes
             .iter()
-            .filter(move |write| write.began <= to && write.latest_effect() >= replaced_before);
+            .filter(move |write| write.began <= to && write.may_follow(replaced_before));
         current.filter(move |write| match (&write.effect, seen) {
             (effect, Seen::Absent) => *effect == Effect::Delete,
             (Effect::Delete, _) => false,
@@ -358,6 +379,22 @@ mod tests {
         assert!(!passes(&[ONE, COPY]));
         assert!(!passes(&[ONE, TWO, COPY, ("b/", Flushed(99))]));
         assert!(!passes(&[ONE, TWO, COPY, THREE, ("b/", Flushed(99)), ONE]));
+    }
+
+    #[test]
+    fn failed_write_may_arrive_only_before_the_next() {
+        for (order, is_valid) in [([1, 2], true), ([2, 1], false)] {
+            let mut ledger = Ledger::default();
+            let index = ledger.begin(10, "b/one", Effect::Put(1));
+            ledger.fail(15, "b/one", index);
+            let index = ledger.begin(20, "b/one", Effect::Put(2));
+            ledger.acknowledge(25, "b/one", index);
+            for (at, id) in (100..).zip(order) {
+                ledger.record(at, "b/one", Arrived(Value(id)));
+            }
+            ledger.record(200, "b/", Flushed(199));
+            assert_eq!(ledger.check().is_ok(), is_valid);
+        }
     }
 
     #[test]

@@ -6,7 +6,13 @@ use super::{
     job::Job,
     ledger::{Event, Ledger, Seen},
 };
-use crate::{directed::Outcome, history::Millis, log::Report, scenario::Faults, values::id_of};
+use crate::{
+    directed::Outcome,
+    history::Millis,
+    log::Report,
+    scenario::{Faults, Saves},
+    values::id_of,
+};
 
 /// Returns the first violation of safety.
 pub(super) fn check(job: &Job) -> Outcome {
@@ -72,6 +78,10 @@ fn add_reports(job: &Job, ledger: &mut Ledger, reports: &[(Millis, Report)]) -> 
                 }
                 ledger.record(*at, in_ledger(key), Event::GivenUp);
             }
+            Report::Unrecorded(key) if job.plan.saves == Saves::FailingPool => {
+                ledger.excuse_failures(*at, in_ledger(key));
+            }
+            Report::Unrecorded(_) => {}
             Report::NewLeader if is_within => {}
             // It cannot know of the last writes if all of their records are gone.
             Report::NewLeader => {
