@@ -79,8 +79,8 @@ impl Client {
 
     /// Streams the contents of `reader` into the value of `key`, and returns the new version.
     ///
-    /// Only a few stripes of the value are buffered at a time, so the client cannot send a long one
-    /// again. A failover during the transfer may fail the put with [`ErrorKind::Unreachable`].
+    /// Only a few stripes of the value are buffered at a time, so the client cannot send it again.
+    /// A failover during the transfer may fail the put with [`ErrorKind::Unreachable`].
     ///
     /// ```no_run
     /// # async fn run(client: infinicache_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -108,8 +108,8 @@ impl Client {
 
     /// Writes the items of `stream` as the value of `key`, and returns the new version.
     ///
-    /// Only a few stripes of the value are buffered at a time, so the client cannot send a long one
-    /// again. A failover during the transfer may fail the put with [`ErrorKind::Unreachable`].
+    /// Only a few stripes of the value are buffered at a time, so the client cannot send it again.
+    /// A failover during the transfer may fail the put with [`ErrorKind::Unreachable`].
     ///
     /// ```
     /// # infinicache_local::run(async |address| {

@@ -11,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt};
-use infinicache_engine::{DynSource, Pieces, Source};
+use infinicache_engine::{Pieces, Source};
 use tokio::{
     io::{AsyncRead, ReadBuf},
     time::{self, Instant, Sleep},
@@ -88,21 +88,6 @@ where
             self.pieces.extend([piece.into()]);
         }
         Ok(self.pieces.take(length))
-    }
-}
-
-/// A source whose start has already been read.
-pub(crate) struct ReadAhead<'a> {
-    pub(crate) head: Pieces,
-    pub(crate) tail: &'a mut dyn DynSource,
-}
-
-impl Source for ReadAhead<'_> {
-    async fn read(&mut self, length: usize) -> io::Result<Bytes> {
-        if let missing @ 1.. = length.saturating_sub(self.head.len()) {
-            self.head.extend([self.tail.read_boxed(missing).await?]);
-        }
-        Ok(self.head.take(length))
     }
 }
 

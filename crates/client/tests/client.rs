@@ -339,6 +339,8 @@ async fn error_replies_map_to_error_kinds() {
     proxy.refuse("IC.COMMIT", "NOWRITE gone");
     let streamed = client.put_reader("key", &b"x"[..], PutOptions::default());
     assert_eq!(kind(streamed.await), ErrorKind::Unreachable);
+    let cut = client.put_reader("key", &b"x"[..], PutOptions::default().size(2));
+    assert_eq!(kind(cut.await), ErrorKind::Io);
     proxy.refuse("IC.COMMIT", "TRYAGAIN timed out: no quorum");
     assert_eq!(
         kind(client.put("key", "x").await),

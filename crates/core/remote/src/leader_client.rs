@@ -5,7 +5,6 @@
 //! - `holder`: its key leases.
 //! - `locate` and `located_value`: locate values, and hold their routes and read leases.
 //! - `pool`: opens and commits writes, and implements [`Pool`](infinicache_engine::Pool).
-//! - `tickets`: the writes that the leader has placed in advance.
 
 mod capabilities;
 mod compose;
@@ -14,7 +13,6 @@ pub(crate) mod holder;
 mod locate;
 pub(crate) mod located_value;
 pub(crate) mod pool;
-mod tickets;
 
 use std::{
     net::SocketAddr,
@@ -38,10 +36,7 @@ use parking_lot::Mutex;
 use tokio::{runtime::Handle, sync::Semaphore};
 use tracing::debug;
 
-use self::{
-    holder::Holder,
-    tickets::{TicketClaim, Tickets},
-};
+use self::holder::Holder;
 use crate::{
     address::{Address, Login},
     connection::Owner,
@@ -55,6 +50,7 @@ use crate::{
     pool_status::StatusCache,
     recent::RecentReads,
     relay::Relay,
+    tickets::{TicketClaim, Tickets},
 };
 
 /// The maximum number of background notifications in flight. Further ones are dropped, and the

@@ -11,6 +11,7 @@
 //! - `listing`: pages of keys in byte order;
 //! - `invalidation` and `backlog`: changes of an origin's objects;
 //! - `put` and `interrupted_write`: the steps of a write, and what a failover does to them;
+//! - `tickets`: writes that the leader has opened in advance;
 //! - `batch`: operations that share round trips; `local_leader`: those that need none;
 //! - `pool_status`: the cached pool status, and placement proposals;
 //! - `proxies` and `hash_ring`: sharding keys over several proxies;
@@ -72,6 +73,7 @@ mod releases;
 mod stat;
 mod streamed_reply;
 mod supplied_object;
+mod tickets;
 mod transfers;
 mod value_reader;
 

@@ -28,6 +28,7 @@ use crate::{
     error_reply::{document, leader_too_old},
     pool_status::propose,
     relay::Relayed,
+    tickets::TicketClaim,
 };
 
 /// The number of data chunks to assume until the pool's status is known.
@@ -106,6 +107,35 @@ impl LeaderClient {
             })));
         let stopped = |_| Error::Unreachable("the client's runtime is shutting down".into());
         receiver.await.map_err(stopped)?.map(Unclaimed::claim)
+    }
+
+    /// Returns a client for one write of `size` bytes to `key`, which uses a ticket if there is one.
+    /// After [`Error::NoWrite`], the caller must send the value again.
+    pub(crate) fn with_ticket(&self, key: &[u8], size: u64) -> Self {
+        let mut client = self.clone();
+        client.scope.claim = self.claim_ticket(key, size).map(Arc::new);
+        client
+    }
+
+    /// Returns the ticket that this client's one write uses.
+    fn ticket(&self) -> Option<&Ticket> {
+        self.scope.claim.as_ref()?.ticket()
+    }
+
+    fn claim_ticket(&self, key: &[u8], size: u64) -> Option<TicketClaim> {
+        let direct = self.direct()?;
+        let is_plain_value = !self.is_hidden() && self.scope.part_of.is_none();
+        // A write with a ticket keeps its buffers until its commit, which waits for the rest of its batch.
+        let has_memory = !batch::is_in_batch() || self.shared.budget.spare() as u64 >= size;
+        // Without a connection, the leader may be gone, and only opening the write can wait for the next
+        // one without leaving its outcome in doubt.
+        let may_claim = is_plain_value
+            && has_memory
+            && self.has(Capability::Tickets)
+            && self.control().is_connected();
+        // The relay takes no units for a ticket.
+        let is_usable = |opened: &Opened| direct.is_linked_to(opened);
+        may_claim.then(|| self.shared.tickets.claim(key, size, is_usable))?
     }
 
     /// Begins the write of `ticket`, of which the leader learns only with the commit.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use infinicache_host::task;
 
 use super::{
-    eventually,
+    hosts::eventually,
     replicas::begin_with_members,
     stage::{
         DELETE, GET, ask, elections, holders, instances, part, pause, set, start_after, until,

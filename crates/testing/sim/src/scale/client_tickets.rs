@@ -1,9 +1,9 @@
-//! Tests that the library's batches and short streams use [tickets](infinicache_wire::ticket).
+//! Tests that the library's batches use [tickets](infinicache_wire::ticket).
 
 use std::{net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
-use infinicache_client::{Client, ErrorKind, PutOptions};
+use infinicache_client::Client;
 use tokio::time::sleep;
 
 use super::tapped::Tapped;
@@ -52,30 +52,5 @@ fn batch_opens_only_writes_without_a_ticket_and_commits_all_together() {
             }
             sleep(SETTLE_TIME).await;
         }
-    });
-}
-
-#[test]
-fn short_reader_uses_a_ticket_whether_its_size_is_declared_or_not() {
-    Tapped::run("", |cluster| async move {
-        let client = connect(&cluster).await;
-        let unknown = PutOptions::default();
-        // The last is longer than what is read ahead.
-        for (size, opens) in [(1000, 0), (2 << 20, 0), (3 << 20, 1)] {
-            let value = value(size);
-            client.put(format!("{size}"), value.clone()).await.unwrap();
-            for options in [unknown, unknown.size(size as u64)] {
-                let key = format!("{size}/{:?}", options.size);
-                cluster.take_writes();
-                client.put_reader(&key, &value[..], options).await.unwrap();
-                assert_eq!(count_messages(&cluster), [opens, 1], "{key}");
-                assert!(client.get(&key).await.unwrap() == value, "{key}");
-                sleep(SETTLE_TIME).await;
-            }
-        }
-
-        let cut = client.put_reader("cut", &b"x"[..], unknown.size(2)).await;
-        assert_eq!(cut.unwrap_err().kind(), ErrorKind::Io);
-        assert!(!client.exists("cut").await.unwrap());
     });
 }

@@ -1,7 +1,7 @@
 //! Keeps a client's [tickets](infinicache_wire::ticket) between its writes.
 //!
-//! [`LeaderClient::put`] claims one for each write. That write then opens without a request, and its commit brings
-//! the next ticket.
+//! [`LeaderClient::put`](crate::LeaderClient::put) claims one for each write. That write then opens without
+//! a request, and its commit brings the next ticket.
 
 use std::{
     collections::VecDeque,
@@ -12,13 +12,10 @@ use std::{
 
 use infinicache_host::clock;
 use infinicache_wire::{
-    control::{Capability, Opened},
+    control::Opened,
     ticket::{self, Ticket},
 };
 use parking_lot::Mutex;
-
-use super::LeaderClient;
-use crate::batch;
 
 /// The most tickets of one client: twice the largest batch, because the next one has other sizes or runs
 /// concurrently. A leader has room for that many on each of 128 hosts, and then issues no more.
@@ -39,40 +36,9 @@ const MAX_AGE: Duration = ticket::LIFETIME.saturating_sub(Duration::from_secs(10
 /// How long no ticket is used after one has failed. Each failure sends a value twice.
 const PAUSE: Duration = Duration::from_secs(10);
 
-impl LeaderClient {
-    /// Returns a client for one write of `size` bytes to `key`, which uses a ticket if there is one.
-    /// After [`NoWrite`](infinicache_engine::Error::NoWrite), the caller must send the value again.
-    pub(crate) fn with_ticket(&self, key: &[u8], size: u64) -> Self {
-        let mut client = self.clone();
-        client.scope.claim = self.claim_ticket(key, size).map(Arc::new);
-        client
-    }
-
-    /// Returns the ticket that this client's one write uses.
-    pub(super) fn ticket(&self) -> Option<&Ticket> {
-        self.scope.claim.as_ref()?.ticket.as_ref()
-    }
-
-    fn claim_ticket(&self, key: &[u8], size: u64) -> Option<TicketClaim> {
-        let direct = self.direct()?;
-        let is_plain_value = !self.is_hidden() && self.scope.part_of.is_none();
-        // A write with a ticket keeps its buffers until its commit, which waits for the rest of its batch.
-        let has_memory = !batch::is_in_batch() || self.shared.budget.spare() as u64 >= size;
-        // Without a connection, the leader may be gone, and only opening the write can wait for the next
-        // one without leaving its outcome in doubt.
-        let may_claim = is_plain_value
-            && has_memory
-            && self.has(Capability::Tickets)
-            && self.control().is_connected();
-        // The relay takes no units for a ticket.
-        let is_usable = |opened: &Opened| direct.is_linked_to(opened);
-        may_claim.then(|| self.shared.tickets.claim(key, size, is_usable))?
-    }
-}
-
 /// The tickets of one client.
 #[derive(Debug, Default)]
-pub(super) struct Tickets {
+pub(crate) struct Tickets {
     state: Mutex<State>,
 }
 
@@ -108,7 +74,7 @@ fn hash(key: &[u8]) -> u64 {
 
 /// The part that tickets have in one write: it may use one, and asks for the next.
 #[derive(Debug)]
-pub(super) struct TicketClaim {
+pub(crate) struct TicketClaim {
     tickets: Arc<Tickets>,
     key_hash: u64,
     size: u64,
@@ -119,7 +85,7 @@ pub(super) struct TicketClaim {
 
 impl Tickets {
     /// Returns the claim for a write of `size` bytes to `key`, unless it should neither use nor request a ticket.
-    fn claim(
+    pub(crate) fn claim(
         self: &Arc<Self>,
         key: &[u8],
         size: u64,
@@ -171,8 +137,13 @@ impl Tickets {
 }
 
 impl TicketClaim {
+    /// Returns the ticket that the write uses, if any.
+    pub(crate) fn ticket(&self) -> Option<&Ticket> {
+        self.ticket.as_ref()
+    }
+
     /// Records that the write was decided, and has brought `next`.
-    pub(super) fn settle(&self, next: Option<Ticket>) {
+    pub(crate) fn settle(&self, next: Option<Ticket>) {
         self.next.get_or_init(|| next);
     }
 }
