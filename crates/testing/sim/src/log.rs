@@ -1,7 +1,7 @@
 //! Captures the programs' log events, and derives from them which values may have disappeared.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     fmt::{self, Write},
     sync::{
         Arc, Mutex, MutexGuard,
