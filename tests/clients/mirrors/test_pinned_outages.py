@@ -117,7 +117,10 @@ class Buckets(Outages):
         self.command("warm", "--pin", "model/")
         with hub.down():
             self.assert_same(self.load("s3://model/"), files)
-        until(lambda: self.status("/model/README.md") == 200 and hub.requests_during(self.read), "the hub is asked")
+        # The outage ends with the hub's reply, not with the request. Only a new version shows that it has arrived.
+        between = model("in between")
+        repository.commit(between)
+        until(lambda: self.read().body == between["config.json"], "the outage has ended")
 
         repository.commit(newer)
         is_first = threading.Semaphore()
