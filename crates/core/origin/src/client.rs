@@ -83,7 +83,7 @@ pub(crate) struct Attempts {
     priority: Priority,
     since: Instant,
     backoff: Backoff,
-    /// The backoff after requests that were told to pause, which have their own limit.
+    /// The backoff after throttled requests. They have their own retry limit.
     pauses: Backoff,
     silences: u32,
     is_resuming: bool,

@@ -43,7 +43,7 @@ impl Drop for SentUnits<'_> {
     }
 }
 
-/// What the next ticket needs to know about the write that brings it.
+/// The key and the kind of placement for the ticket that a commit returns.
 #[derive(Debug)]
 pub struct TicketPlan {
     key: Bytes,
