@@ -117,7 +117,7 @@ use crate::{
     capacity::{
         backup_requests::BackupRequests,
         growth::{Growth, GrowthPolicy},
-        open_writes::OpenWrites,
+        open_writes::{OpenWrites, ReserveMode},
         pressure::Pressures,
         sizing::Widths,
     },
@@ -261,6 +261,8 @@ pub struct Objects {
     held: HeldKeys,
     /// Set if the writes of this handle rewrite an existing value.
     migration: Option<Migration>,
+    /// How its other writes reserve space.
+    reserve_mode: ReserveMode,
 }
 
 struct Shared {
@@ -397,6 +399,7 @@ impl Objects {
             shared: Arc::new(shared),
             held: HeldKeys::default(),
             migration: None,
+            reserve_mode: ReserveMode::Arrived,
         };
         (objects, parts)
     }

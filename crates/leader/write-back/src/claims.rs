@@ -165,6 +165,8 @@ impl WriteBack {
             let record = claim_key(&key, id);
             // The lock orders this before the record's deletion, also after the timeout.
             let held = cache.lock(std::slice::from_ref(&record)).await;
+            // The write does not depend on the record, so no other client should lose a value for it.
+            let held = held.with(held.objects.sparing());
             let is_placed = cache.bypasses().is_placed(&key, id);
             is_placed && Head::default().store(&held, &record).await.is_ok()
         });

@@ -11,7 +11,7 @@ use infinicache_wire::{
 use tracing::warn;
 
 use super::Objects;
-use crate::{capacity::open_writes::ReserveMode, object::ObjectRef};
+use crate::object::ObjectRef;
 
 impl Pool for Objects {
     type Link = MuxLink;
@@ -70,7 +70,7 @@ impl Pool for Objects {
         }
         self.shared
             .writes
-            .open_on(key, size, blind, ReserveMode::Arrived, &[], None)
+            .open_on(key, size, blind, self.reserve_mode, &[], None)
             .await
     }
 

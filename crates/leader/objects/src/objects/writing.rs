@@ -92,6 +92,14 @@ impl Objects {
         }
     }
 
+    /// Returns a handle with the same locks, whose writes fail rather than evict a recently used only copy.
+    pub fn sparing(&self) -> Self {
+        Self {
+            reserve_mode: ReserveMode::Sparing,
+            ..self.clone()
+        }
+    }
+
     /// Commits a copy of `object` under the same version. Returns whether `object` was still current.
     #[boxed]
     pub async fn commit_in_place(
