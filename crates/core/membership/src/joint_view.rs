@@ -16,9 +16,9 @@
 //!
 //! Quorums and majorities count only the voters, which each view lists.
 //!
-//! With a witness, a change that no majority of the previous members has stored waits for the
-//! witness to [confirm](JointView::confirm) that they follow no other leader. The witness then keeps
-//! later leaders from accepting an older view.
+//! With a witness, a change that no majority or no quorum of the previous members has stored waits
+//! for the witness to [confirm](JointView::confirm) that they follow no other leader. The witness then
+//! keeps later leaders from accepting an older view.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,11 +45,10 @@ pub struct Proposal<M> {
 }
 
 impl<M: Copy + Ord> Proposal<M> {
-    /// Returns whether a majority of the previous members stored it, which excludes other leaders.
-    fn has_majority(&self, old_members: [&Members<M>; 2]) -> bool {
-        old_members
-            .iter()
-            .all(|members| stored(self, members) >= majority(members.len()))
+    /// Returns whether a quorum of `voters` has stored it or left gracefully, so that every later leader finds it.
+    fn has_quorum(&self, voters: &Members<M>, departed: &Members<M>, parity: usize) -> bool {
+        let is_settled = |voter: &&M| self.stored.contains(voter) || departed.contains(voter);
+        voters.iter().filter(is_settled).count() >= write_quorum(voters.len(), parity)
     }
 
     /// Returns whether no majority is required, because the witness confirmed it or there is none.
@@ -214,20 +213,13 @@ impl<M: Copy + Ord> JointView<M> {
     pub fn advance(&mut self) -> bool {
         let mut changed = false;
         loop {
-            let old_members = [&self.committed, &self.old_members];
-            let (voters, confirmed) = (self.voters.each_ref(), self.confirmed);
-            if let Some(proposal) = self.proposal.take_if(|it| {
-                is_stored(it, old_members, voters, &self.gone, self.parity)
-                    && (it.is_confirmed(confirmed) || it.has_majority(voters))
-            }) {
-                let all = voters.into_iter().chain([&proposal.voters]);
-                let departed = &self.departed;
-                let is_short = |members: &Members<M>| {
-                    let settled = proposal.stored.union(departed).copied().collect();
-                    let settled = members.intersection(&settled).count();
-                    settled < write_quorum(members.len(), self.parity)
-                };
-                self.unsafe_changes += u64::from(all.into_iter().any(is_short));
+            let may_commit = self
+                .stored_proposal()
+                .is_some_and(|proposal| !self.needs_witness(proposal));
+            if let Some(proposal) = self.proposal.take_if(|_| may_commit) {
+                let has_quorum = |voters| proposal.has_quorum(voters, &self.departed, self.parity);
+                let is_safe = self.voters.iter().all(has_quorum) && has_quorum(&proposal.voters);
+                self.unsafe_changes += u64::from(!is_safe);
                 self.committed = proposal.members;
                 self.voters = [proposal.voters, Members::new()];
                 self.old_members = Members::new();
@@ -261,15 +253,29 @@ impl<M: Copy + Ord> JointView<M> {
     }
 
     /// Returns the number of a proposal that waits only for the witness: all remaining members have
-    /// stored it, but they are not a majority of the previous members.
+    /// stored it, but they are too few of the previous members.
     pub fn unconfirmed(&self) -> Option<u64> {
-        let old_members = [&self.committed, &self.old_members];
+        let proposal = self.stored_proposal()?;
+        self.needs_witness(proposal).then_some(proposal.number)
+    }
+
+    /// Returns the proposal if it waits for no further member.
+    fn stored_proposal(&self) -> Option<&Proposal<M>> {
         let proposal = self.proposal.as_ref()?;
-        let voters = self.voters.each_ref();
-        let waits = is_stored(proposal, old_members, voters, &self.gone, self.parity)
-            && !proposal.is_confirmed(self.confirmed)
-            && !proposal.has_majority(voters);
-        waits.then_some(proposal.number)
+        let old_members = [&self.committed, &self.old_members];
+        let old_voters = self.voters.each_ref();
+        is_stored(proposal, old_members, old_voters, &self.gone, self.parity).then_some(proposal)
+    }
+
+    /// Returns whether the witness has yet to confirm `proposal`, in place of the previous members.
+    fn needs_witness(&self, proposal: &Proposal<M>) -> bool {
+        // A majority excludes other leaders. But two of three are no quorum with a parity of 2: a later leader
+        // may hear only from the third.
+        let has_decided = |voters: &Members<M>| {
+            stored(proposal, voters) >= majority(voters.len())
+                && proposal.has_quorum(voters, &self.departed, self.parity)
+        };
+        !proposal.is_confirmed(self.confirmed) && !self.voters.iter().all(has_decided)
     }
 
     /// Returns whether no members are desired and all current and proposed ones are lost.
@@ -448,6 +454,27 @@ mod tests {
         view.confirm(3);
         assert!(view.advance() && !view.contains(1));
         assert_eq!(view.unconfirmed(), None);
+    }
+
+    #[test]
+    fn majority_that_is_no_quorum_waits_for_witness() {
+        for has_left in [false, true] {
+            let mut view = of(3).witnessed();
+            view.confirm(1);
+            if has_left {
+                view.departed(0);
+            } else {
+                view.lost(0);
+            }
+            view.advance();
+            view.stored(1, 2);
+            view.stored(2, 2);
+            assert_eq!(view.unconfirmed(), (!has_left).then_some(2));
+            assert_eq!(view.advance(), has_left);
+            view.confirm(2);
+            view.advance();
+            assert!(!view.contains(0));
+        }
     }
 
     #[test]

@@ -226,8 +226,7 @@ fn split(world: &Arc<World>) {
 /// that the one before did not. Half is no majority, so each depends on the witness.
 async fn alternate_halves(world: &Arc<World>) {
     let names = world.swarm.names;
-    // The halves are halves of the members only if every node is one.
-    if successor::witnesses(world).len() < names || health_problem(world).await.is_some() {
+    if health_problem(world).await.is_some() {
         return;
     }
     let mut halves = [0..names / 2, names / 2..names];

@@ -50,7 +50,7 @@ pub enum Electorate {
     Nobody,
     /// The members decide, and must be queried.
     Members,
-    /// The remaining members decide. The majority is presumed lost.
+    /// The remaining members decide. So many are presumed lost that they are no quorum.
     Minority,
 }
 

@@ -12,7 +12,7 @@
 //!   before the last one leaves it;
 //! - records that there may be a backlog while its committed view could hold one, and acknowledges
 //!   no unflushed write before that;
-//! - continues without a majority of its members only if the witness still names it, and records that
+//! - continues without a quorum of its members only if the witness still names it, and records that
 //!   view, so that no later leader trusts the members that it left out;
 //! - steps down when another leader has written the record. The exception is its predecessor's
 //!   record, if it took over while the witness was unreachable.
