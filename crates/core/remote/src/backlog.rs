@@ -9,7 +9,7 @@ use infinicache_wire::{
     write_back::{BacklogReply, BacklogRequest, Claim, Hold, OrderedBypass, Purpose},
 };
 
-use crate::leader_client::LeaderClient;
+use crate::{batch::Step, error_reply::document, leader_client::LeaderClient};
 
 impl LeaderClient {
     /// Reserves room in the backlog of `key`. A leader without reservations only checks for room.
@@ -117,12 +117,23 @@ impl LeaderClient {
             if self.lacks(Capability::Backlog) {
                 return Ok(BacklogReply::Declined);
             }
+            // Every write of a batch sends these.
+            let is_shared = matches!(
+                request,
+                BacklogRequest::Reserve(_) | BacklogRequest::Acknowledge(_)
+            );
+            let command = ControlCommand::Backlog { key, request };
+            let reply = if is_shared {
+                let asking = self
+                    .control()
+                    .pipeline_in_batch(Step::Prepare, vec![command.encode()]);
+                let reply = asking.await.swap_remove(0);
+                reply.and_then(|(reply, _)| document(reply))
+            } else {
+                self.control().query(&command).await
+            };
             // Not by `if_capable`: an unknown option must reach the callers that have a fallback for it.
-            match self
-                .control()
-                .query(&ControlCommand::Backlog { key, request })
-                .await
-            {
+            match reply {
                 Err(Error::Refused(Refusal::UnknownCommand(_))) => Ok(BacklogReply::Declined),
                 reply => reply,
             }

@@ -107,7 +107,7 @@ struct PipelineId {
 /// The kind of the requests in a pipeline.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// Lookups and opens, which may be sent again.
+    /// Lookups, opens and requests about a backlog, which may be sent again.
     Prepare,
     /// Commits, which are sent at most once, and together with all others of their batch.
     Commit,

@@ -63,7 +63,7 @@ impl LeaderClient {
         loop {
             let checkpoint = self.checkpoint();
             match self
-                .put_once(key, value.clone(), blind, &attributes, options)
+                .put_once(key, value.clone(), blind, &attributes, options, checkpoint)
                 .await
             {
                 Err(error)
@@ -83,10 +83,11 @@ impl LeaderClient {
         blind: bool,
         attributes: &Attributes,
         options: &WriteOptions,
+        checkpoint: Checkpoint,
     ) -> Stored {
         if let Some(local) = self.local_leader()
             && let Some(stored) = self
-                .call_leader(local, key, value.clone(), attributes, options)
+                .call_leader(local, key, value.clone(), attributes, options, checkpoint)
                 .await
         {
             return stored;
@@ -107,8 +108,8 @@ impl LeaderClient {
         value: Bytes,
         attributes: &Attributes,
         options: &WriteOptions,
+        checkpoint: Checkpoint,
     ) -> Option<Stored> {
-        let checkpoint = self.checkpoint();
         let write = OnceLock::new();
         let reply = local.put(key, value, attributes, options, &write).await?;
         Some(match (reply, write.get()) {

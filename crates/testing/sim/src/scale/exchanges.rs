@@ -108,7 +108,7 @@ const EXPECTED: &[(Via, Operation, usize, Counts)] = &[
     (S3(Leader), WriteBack, 100, [5, 1, 4, 29]),
     (S3(Front), WriteBack, 100, [7, 5, 4, 28]),
     (Direct(Front), WriteBack, 1024, [7, 5, 4, 52]),
-    (Direct(Front), WriteBackMany, 50, [8, 50, 5, 320]),
+    (Direct(Front), WriteBackMany, 50, [8, 20, 5, 320]),
 ];
 
 /// The keys of a batch, and of a listing.
