@@ -417,7 +417,15 @@ async fn recover_from_view(
     let removed = removed
         .reduce(|one, other| Some(one?.max(other?)))
         .flatten();
-    let removed = removed.filter(|_| lost == 0);
+    // A value that has expired since its commit is not adopted, which removes it too.
+    let now_ms = cache.objects.now_ms();
+    let expired = state
+        .obsolete
+        .iter()
+        .filter(|it| it.expires_at.is_some_and(|at| at <= now_ms));
+    let removed = removed
+        .filter(|_| lost == 0)
+        .map(|removed| expired.map(|it| it.version).fold(removed, Ord::max));
     let takeover = &cache.features.takeover;
     takeover.begin_term(epoch, removed, &state.superseded);
     let (adopting, recovered) = (cache.clone(), state.recovered);
