@@ -117,7 +117,7 @@ use crate::{
     capacity::{
         backup_requests::BackupRequests,
         growth::{Growth, GrowthPolicy},
-        open_writes::{OpenWrites, ReserveMode},
+        open_writes::OpenWrites,
         pressure::Pressures,
         sizing::Widths,
     },
@@ -261,8 +261,8 @@ pub struct Objects {
     held: HeldKeys,
     /// Set if the writes of this handle rewrite an existing value.
     migration: Option<Migration>,
-    /// How its other writes reserve space.
-    reserve_mode: ReserveMode,
+    /// True if its writes are [sparing](Self::sparing).
+    is_sparing: bool,
 }
 
 struct Shared {
@@ -399,7 +399,7 @@ impl Objects {
             shared: Arc::new(shared),
             held: HeldKeys::default(),
             migration: None,
-            reserve_mode: ReserveMode::Arrived,
+            is_sparing: false,
         };
         (objects, parts)
     }

@@ -5,10 +5,7 @@ use infinicache_engine::Error;
 use infinicache_host::boxed;
 
 use super::Objects;
-use crate::{
-    capacity::open_writes::ReserveMode,
-    metadata::{key_locks::HeldKeys, promise::Promise},
-};
+use crate::metadata::{key_locks::HeldKeys, promise::Promise};
 
 impl Objects {
     /// Locks `keys` and returns a handle that holds the locks. No other caller can change the keys
@@ -49,7 +46,7 @@ impl Objects {
             shared: self.shared.clone(),
             held,
             migration: None,
-            reserve_mode: ReserveMode::Arrived,
+            is_sparing: false,
         }
     }
 

@@ -11,7 +11,7 @@ use infinicache_wire::{
 use tracing::warn;
 
 use super::Objects;
-use crate::object::ObjectRef;
+use crate::{capacity::open_writes::ReserveMode, object::ObjectRef};
 
 impl Pool for Objects {
     type Link = MuxLink;
@@ -68,9 +68,14 @@ impl Pool for Objects {
         if let Some(migration) = self.migration {
             return Box::pin(self.shared.writes.open_migration(key, size, migration)).await;
         }
+        let mode = if self.is_sparing {
+            ReserveMode::Sparing
+        } else {
+            ReserveMode::Arrived
+        };
         self.shared
             .writes
-            .open_on(key, size, blind, self.reserve_mode, &[], None)
+            .open_on(key, size, blind, mode, &[], None)
             .await
     }
 

@@ -95,7 +95,7 @@ impl Objects {
     /// Returns a handle with the same locks, whose writes fail rather than evict a recently used only copy.
     pub fn sparing(&self) -> Self {
         Self {
-            reserve_mode: ReserveMode::Sparing,
+            is_sparing: true,
             ..self.clone()
         }
     }
