@@ -97,7 +97,8 @@ pub(crate) fn swarm(directed: Directed) -> Swarm {
         Directed::StaleHalf | Directed::LateWitness => small((2, 1, 1)),
         Directed::StaleMajority => Swarm {
             dead_after: "10s",
-            ..small((3, 1, 2))
+            // With a parity of 2, two members would be no quorum, and would wait for the witness.
+            ..Swarm::directed((3, 2, 1), Size::Large)
         },
         Directed::SlowClock => Swarm {
             skew: 600_000,

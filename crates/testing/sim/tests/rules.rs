@@ -8,7 +8,7 @@ mod search;
 
 use std::{collections::BTreeSet, env, fs, path::Path};
 
-use infinicache_sim::{Faults, RULES, Scenario, run};
+use infinicache_sim::{Faults, RULES, Saves, Scenario, run};
 
 use self::search::{chosen_faults, search, setting};
 
@@ -59,6 +59,19 @@ fn random_scenarios_need_the_rules_of_the_witness() {
         let (seed, violations) = failed.unwrap_or_else(|| panic!("no violation without {rule}"));
         println!("{rule} {faults:?} {seed}: {}", violations[0]);
     }
+}
+
+#[test]
+#[ignore = "slow unless optimized: `just test-full` runs it"]
+fn random_saves_need_the_order_of_claims() {
+    let scenario = Scenario::random(Faults::Within).with_saves(Saves::FailingOrigin);
+    let (_, failed) = search(
+        0,
+        4 * ENOUGH,
+        &scenario.without(&["doubtful_claims_are_kept"]),
+    );
+    let (seed, violations) = failed.expect("a late write should undo a later one");
+    println!("{seed}: {}", violations[0]);
 }
 
 #[test]

@@ -51,7 +51,14 @@ pub(super) async fn run(job: Arc<Job>, rank: u32) {
                     write(&job, &key, Effect::Put(job.new_value(Size::Large))).await;
                 }
             }
-            Action::Overwrite => _ = write(&job, &shared, job.random_put()).await,
+            Action::Overwrite => {
+                // A write that has failed may still arrive at the origin, after the next one.
+                for _ in 0..3 {
+                    if write(&job, &shared, job.random_put()).await {
+                        break;
+                    }
+                }
+            }
             Action::Delete => _ = write(&job, &shared, Effect::Delete).await,
             Action::Copy => {
                 // Only to a higher index, because the ledger follows copies back to their puts.
