@@ -52,6 +52,9 @@ pub const WILL_READ: &str = "x-infinicache-will-read";
 /// The header of the response to that request, with the object's [`Warming`](crate::transfers::Warming).
 pub const WARMING: &str = "x-infinicache-warming";
 
+/// The header of a listing that omits no object because of an eviction: its prefix has an origin, or never evicts.
+pub const EXHAUSTIVE: &str = "x-infinicache-exhaustive";
+
 /// The query parameter that asks for a bucket's [`Pending`](crate::write_back::Pending) writes, or `null`. It has
 /// no value, so that older gateways refuse it. `prefix` and `before` select the writes: with the `before` of an
 /// earlier reply, later writes do not count.

@@ -19,6 +19,9 @@ pub trait KeyOrigins: Debug + Send + Sync {
     /// Returns the origin of a key or key prefix in database 0, and the part of it that replaces
     /// `{key}`. The result can change when the policies are reloaded.
     fn origin_of<'a>(&self, key: &'a [u8]) -> Option<(Arc<Origin>, &'a [u8])>;
+
+    /// Returns whether each key of database 0 that starts with `prefix` has an origin, or is never evicted.
+    fn keeps_all(&self, prefix: &[u8]) -> bool;
 }
 
 /// Keeps one [`Origin`] for each configuration, so that its connections, limits and pauses are

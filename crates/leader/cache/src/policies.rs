@@ -265,6 +265,10 @@ impl KeyOrigins for Policies {
     fn origin_of<'a>(&self, key: &'a [u8]) -> Option<(Arc<Origin>, &'a [u8])> {
         self.sources.origin_of(key)
     }
+
+    fn keeps_all(&self, prefix: &[u8]) -> bool {
+        self.sources.keeps_all(prefix)
+    }
 }
 
 impl infinicache_pages::Origins for Policies {

@@ -107,6 +107,20 @@ impl KeyOrigins for Sources {
             &key[policy.prefix.len()..],
         ))
     }
+
+    fn keeps_all(&self, prefix: &[u8]) -> bool {
+        // The first policy that matches a key applies, so those after one for the whole prefix do not matter.
+        for (policy, source) in self.table().iter() {
+            let own = policy.prefix.as_bytes();
+            let covers_all = policy.covers(0, prefix);
+            let covers_some = own.starts_with(prefix) && policy.covers(0, own);
+            let keeps = source.is_some() || policy.never_evicts;
+            if covers_all || covers_some && !keeps {
+                return keeps;
+            }
+        }
+        false
+    }
 }
 
 impl infinicache_pages::Origins for Sources {

@@ -185,6 +185,11 @@ impl Buckets {
         })
     }
 
+    /// Returns whether a listing of a stored prefix has its evicted objects too, or there can be none.
+    pub(crate) fn lists_all(&self, prefix: &[u8]) -> bool {
+        self.origins.as_ref().is_some_and(|it| it.keeps_all(prefix))
+    }
+
     /// Returns the bucket called `name`, if there is one.
     pub(crate) async fn find(&self, name: &str) -> Result<Option<Arc<Bucket>>> {
         if let Some(bucket) = self.configured.get(name) {

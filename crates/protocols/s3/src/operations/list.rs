@@ -4,9 +4,13 @@ use std::borrow::Cow;
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use bytes::Bytes;
+use http::HeaderValue;
 use infinicache_http::Response;
 use infinicache_sigv4::IN_PATH;
-use infinicache_wire::listing::{ListPage, ListRequest, MAX_LIMIT};
+use infinicache_wire::{
+    listing::{ListPage, ListRequest, MAX_LIMIT},
+    s3_direct::EXHAUSTIVE,
+};
 use percent_encoding::utf8_percent_encode;
 
 use crate::{
@@ -169,7 +173,14 @@ pub(crate) async fn objects(call: Call, operation: Operation) -> Result<Response
         });
     }
     prefixes.for_each(|prefix| listing.add_prefix(&mut xml, prefix));
-    Ok(response::document(xml))
+    let mut response = response::document(xml);
+    let prefix = call.bucket.stored_key(listing.prefix);
+    if call.services.buckets.lists_all(&prefix) {
+        response
+            .headers_mut()
+            .insert(EXHAUSTIVE, HeaderValue::from_static("true"));
+    }
+    Ok(response)
 }
 
 /// Returns a page. Where the cursor is a key, it is one that the client can send back.
