@@ -6,14 +6,17 @@ which is written last. Before a complete save is replaced, the new one is stored
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import glob
 import json
 import mmap
 import os
+import shutil
+import stat
 import tempfile
 import uuid
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from pathlib import Path
 
 from ._background import Lookup
@@ -32,15 +35,27 @@ LAYOUT = Layout(MANIFEST, lambda data: set(json.loads(data)["files"]), SPARE, GU
 RECORD = ".infinicache.json"
 OWNER = ".infinicache-path"
 
+# The time and the size of each file, by its name.
+Stamps = dict[str, tuple[int, int]]
+
 _CONCURRENT_FILES = 4
 # The ends of the names by which a loader takes a directory for a whole model.
 _MODEL_ENDS = "model.safetensors", ".index.json"
 
 
-def names_in(folder: Path) -> list[str]:
+def stamps_in(folder: Path) -> Stamps:
     """Returns the files below `folder` that belong in a bucket."""
-    names = (file.relative_to(folder).as_posix() for file in folder.rglob("*") if file.is_file())
-    return sorted(name for name in names if name not in (MANIFEST, GUARD, RECORD, OWNER))
+    stamps = {}
+    for file in folder.rglob("*"):
+        name = file.relative_to(folder).as_posix()
+        with contextlib.suppress(FileNotFoundError):
+            if stat.S_ISREG((status := file.stat()).st_mode) and name not in (MANIFEST, GUARD, RECORD, OWNER):
+                stamps[name] = status.st_mtime_ns, status.st_size
+    return stamps
+
+
+def names_in(folder: Path) -> list[str]:
+    return sorted(stamps_in(folder))
 
 
 def start_put(client: Client, file: Path, path: str, options: WriteOptions) -> Operation[str]:
@@ -58,17 +73,23 @@ def upload(
     *,
     may_exist: bool = True,
     before_commit: Callable[[], None] = lambda: None,
-) -> None:
-    """Stores each file that any rank has in `folder`, once. Without `may_exist`, the directory has no complete save."""
+    stored: Collection[str] = (),
+) -> Stamps:
+    """Stores each file that any rank has in `folder`, once, and returns those of this rank.
+
+    Without `may_exist`, the directory has no complete save. If its save has the files `stored`, the others join that.
+    """
     # This is a barrier: other ranks of this host may still be writing.
     ranks.gather(None)
+    stamps = stamps_in(folder)
     holders: dict[str, list[int]] = {}
-    for rank, names in enumerate(ranks.gather(names_in(folder))):
+    for rank, names in enumerate(ranks.gather(sorted(stamps))):
         for name in names:
             holders.setdefault(name, []).append(rank)
     if not holders:
         raise FileNotFoundError(errno.ENOENT, "no rank has this checkpoint", str(folder))
     share = [name for at, (name, found) in enumerate(holders.items()) if found[at % len(found)] == ranks.rank]
+    share = [name for name in share if name not in stored]
     last = {name for name in holders if name.endswith(_MODEL_ENDS)}
 
     def store(target: str, before_commit: Callable[[], None]) -> None:
@@ -89,7 +110,8 @@ def upload(
             before_commit()
             client.put(f"{target}/{MANIFEST}", json.dumps({"id": uuid.uuid4().hex, "files": sorted(holders)}).encode())
 
-        ranks.once(begin)
+        if not stored:
+            ranks.once(begin)
         put(name for name in share if name not in last)
         put(name for name in share if name in last)
         ranks.once(commit)
@@ -100,11 +122,12 @@ def upload(
 
     spare = f"{directory}/{SPARE}"
     # Without a manifest, a spare that an interrupted upload has left is the only complete save, and must stay.
-    if may_exist and ranks.once(lambda: _may_have_manifest(client, directory)):
+    if may_exist and not stored and ranks.once(lambda: _may_have_manifest(client, directory)):
         store(spare, lambda: None)
     store(directory, before_commit)
-    if may_exist:
+    if may_exist and not stored:
         ranks.once(delete_spare)
+    return stamps
 
 
 def _may_have_manifest(client: Client, directory: str) -> bool:
@@ -115,14 +138,23 @@ def _may_have_manifest(client: Client, directory: str) -> bool:
         return True
 
 
-def download(client: Client, directory: str, names: Iterable[str], folder: Path) -> None:
-    """Replaces `folder` with these files of one save. After a failure, it is unchanged."""
+def download(client: Client, directory: str, names: Iterable[str], folder: Path, *, keeps_others: bool = False) -> None:
+    """Replaces `folder` with these files of one save. After a failure, it is unchanged.
+
+    With `keeps_others`, the folder is a copy of that save, and its further files stay.
+    """
     folder.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix=".download-", dir=folder.parent) as temporary:
         new = Path(temporary, "new")
         # The origin of a write-back bucket may have an older save.
         Source(client, directory, map(glob.escape, names), may_fall_back=False).fetch(str(new))
         (new / RECORD).unlink()
+        for name in stamps_in(folder).keys() - stamps_in(new).keys() if keeps_others else ():
+            (new / name).parent.mkdir(parents=True, exist_ok=True)
+            try:
+                os.link(folder / name, new / name)
+            except OSError:
+                shutil.copy2(folder / name, new / name)
         # Deleting it in place could leave something that looks complete.
         if folder.exists():
             folder.rename(Path(temporary, "old"))

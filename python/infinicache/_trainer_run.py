@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import warnings
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +17,8 @@ from ._steps import Steps, StepSave, parse_step
 _STATE = "trainer_state.json"
 # A save after SIGTERM has this until it is complete.
 _INCOMPLETE = "checkpoint-is-incomplete.txt"
+# The starts of the names that Trainer writes before its state. Callbacks may add other files afterwards.
+_BEFORE_STATE = "adapter_", "config", "global_step", "model", "optimizer", "pytorch_model", "scheduler", "training_args"
 
 
 def _step_of(path: str | Path | None) -> int | None:
@@ -34,6 +36,9 @@ class TrainerRun:
         self._keep = keep
         # The saves that need no upload, as `_local_saves` describes them.
         self._known: dict[int, tuple[int, int]] = {}
+        # The files of the last checkpoint that was uploaded or restored, in one rank for each disk.
+        self._stored: dict[int, _folder.Stamps] = {}
+        self._watches_disk = True
 
     def folder(self, step: int) -> Path:
         return self._output / f"checkpoint-{step}"
@@ -46,6 +51,7 @@ class TrainerRun:
     def start(self, ranks: Group) -> int | None:
         """Gives each host the newest checkpoint of the bucket or the disks, and the best one. Returns its step."""
         newest = self.look(ranks)
+        self._watches_disk = _folder.writes_for_disk(self._output, ranks)
         # The last job may have died between Trainer's save and its upload.
         unsent = ranks.once(lambda: [step for step in self._local_saves() if newest is None or step > newest])
         for step in unsent:
@@ -55,7 +61,7 @@ class TrainerRun:
                     text = f"{self.folder(step)} was newer than the checkpoints in {self._steps.directory}"
                     warnings.warn(f"{text}, and has been added to them", stacklevel=2)
         if self.newest is not None:
-            if _folder.writes_for_disk(self._output, ranks):
+            if self._watches_disk:
                 self._restore(self.newest)
             ranks.gather(None)
         self._known = self._local_saves()
@@ -63,21 +69,41 @@ class TrainerRun:
 
     def follow(self, ranks: Group, steps: Iterable[int] | None = None, saved: int | None = None) -> int | None:
         """Uploads each of `steps`, or of all, that has appeared or changed, and `saved`. Returns the last one."""
+        steps = None if steps is None else list(steps)
         # The other ranks may have no disk in common with it, or look while it writes.
         saves = self._local_saves(steps) if ranks.rank == 0 else {}
         changed = (step for step in saves if saves[step] != self._known.get(step) and step != saved)
         due = [step for step in changed if not self._is_of_other_run(step)]
         due += [] if saved is None else [saved]
+        amended = self._amended(steps if saved is None else None)
         # This runs after each step of training, so it is a single collective unless there is work.
-        if not ranks.any(bool(due)):
+        if not ranks.any(bool(due or amended)):
             return None
         with ranks:
             due = ranks.once(lambda: due)
+            amendments = [item for own in ranks.gather(amended) for item in own.items() if item[0] not in due]
+            for step in sorted({step for step, _ in amendments}):
+                # Added files join the save. If one has changed, only a whole upload is safe from a kill.
+                is_added_to = all(only_adds for other, only_adds in amendments if other == step)
+                names = ranks.gather(list(self._stored.get(step, ())) if is_added_to else [])
+                self._upload(step, ranks, self._keep, {name for own in names for name in own})
             for step in due:
                 self._upload(step, ranks, self._keep)
                 if step in saves:
                     self._known[step] = saves[step]
-        return due[-1]
+        return due[-1] if due else None
+
+    def _amended(self, steps: list[int] | None) -> dict[int, bool]:
+        """Returns the step to which others have written since its upload, and whether they have only added files."""
+        amended = {}
+        for step, stored in self._stored.items():
+            if (steps is None or step in steps) and not (self.folder(step) / _INCOMPLETE).exists():
+                new = {
+                    name for name, stamp in _folder.stamps_in(self.folder(step)).items() if stamp != stored.get(name)
+                }
+                if new:
+                    amended[step] = new.isdisjoint(stored)
+        return {step: only_adds for step, only_adds in amended.items() if not self._is_of_other_run(step)}
 
     def _local_saves(self, steps: Iterable[int] | None = None) -> dict[int, tuple[int, int]]:
         """Returns the time and the size of each complete checkpoint's last file, by ascending step."""
@@ -89,14 +115,17 @@ class TrainerRun:
                     saves[step] = state.st_mtime_ns, state.st_size
         return dict(sorted(saves.items()))
 
-    def _is_of_other_run(self, step: int) -> bool:
-        """Returns whether this save has gone to, or come from, another path in a bucket."""
+    def _owner(self, step: int) -> str | None:
+        """Returns the path in a bucket to which this save has gone, or from which it has come."""
         owner = self.folder(step) / _folder.OWNER
         try:
             is_of_this_save = owner.stat().st_mtime_ns >= (self.folder(step) / _STATE).stat().st_mtime_ns
-            return is_of_this_save and owner.read_text() != self._steps.directory
+            return owner.read_text() if is_of_this_save else None
         except FileNotFoundError:
-            return False
+            return None
+
+    def _is_of_other_run(self, step: int) -> bool:
+        return self._owner(step) not in (None, self._steps.directory)
 
     def _claim(self, step: int) -> None:
         (self.folder(step) / _folder.OWNER).write_text(self._steps.directory)
@@ -116,8 +145,8 @@ class TrainerRun:
                 return True
             json.loads((folder / _STATE).read_bytes())
             # A second save of the step that was interrupted has left the state of the first.
-            written = {name: (folder / name).stat().st_mtime_ns for name in names if name not in generators}
-            return written[_STATE] == max(written.values())
+            state = (folder / _STATE).stat().st_mtime_ns
+            return all((folder / name).stat().st_mtime_ns <= state for name in names if name.startswith(_BEFORE_STATE))
         except (OSError, ValueError):
             return False
 
@@ -128,30 +157,42 @@ class TrainerRun:
         except FileNotFoundError:
             return None
 
-    def _upload(self, step: int, ranks: Group, keep: int | None) -> None:
+    def _upload(self, step: int, ranks: Group, keep: int | None, stored: Collection[str] = ()) -> None:
         folder = self.folder(step)
         if ranks.rank == 0:
             save = StepSave(self._steps, step, keep)
             if folder.is_dir():
                 self._claim(step)
-        _folder.upload(
+        stamps = _folder.upload(
             self._steps.client,
             folder,
             f"{self._steps.directory}/{step}",
             ranks,
             may_exist=self.newest is not None and step <= self.newest,
             before_commit=lambda: save.record(),
+            stored=stored,
         )
+        self._stored = {step: stamps} if self._watches_disk else {}
         self.newest = max(step, self.newest or 0)
         ranks.once(lambda: save.rotate(self._best(step)))
 
-    def _download(self, step: int) -> None:
-        directory = f"{self._steps.directory}/{step}"
-        _folder.download(self._steps.client, directory, self._steps.file_names(step), self.folder(step))
+    def _download(self, step: int) -> set[str]:
+        """Returns the names of the step's files in the bucket."""
+        names = self._steps.file_names(step)
+        # The last job may have died before it sent what other callbacks had added.
+        is_copy = self._owner(step) == self._steps.directory
+        _folder.download(
+            self._steps.client, f"{self._steps.directory}/{step}", names, self.folder(step), keeps_others=is_copy
+        )
         self._claim(step)
+        return names
 
     def _restore(self, step: int) -> None:
-        self._download(step)
+        names = self._download(step)
+        self._restore_best(step)
+        self._stored = {step: {name: it for name, it in _folder.stamps_in(self.folder(step)).items() if name in names}}
+
+    def _restore_best(self, step: int) -> None:
         if (best := self._best(step)) is None:
             return
         try:

@@ -161,7 +161,10 @@ class CheckpointCallback(transformers.TrainerCallback):
         # A save has the number of the last finished step. A run may have thousands of others.
         self._follow([state.global_step - 1, state.global_step])
 
-    on_epoch_end = on_train_end = on_step_end
+    on_epoch_end = on_step_end
+
+    def on_train_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
+        self._follow()
 
     def on_save(self, args: Any, state: Any, control: Any, **_: Any) -> None:
         self._follow([state.global_step], state.global_step)

@@ -68,6 +68,22 @@ def test_kill_at_each_request_keeps_the_newest_and_the_best(path: str, tmp_path:
     assert {file.path.removeprefix(bucket)[:3] for file in Client().list(f"{bucket}/")} == {"/.l", "/1/", "/3/"}
 
 
+def test_files_of_other_callbacks_join_the_checkpoint(client: Client, path: str, tmp_path: Path) -> None:
+    (run := new_run(path, tmp_path)).start(ALONE)
+    save(tmp_path, 1, "first")
+    run.follow(ALONE)
+    for text in "added", "changed":
+        (tmp_path / "checkpoint-1/ema.pt").write_text(text)
+        run.follow(ALONE, [1])
+        assert new_run(path, tmp_path / text).start(ALONE) == 1
+        assert (tmp_path / text / "checkpoint-1/ema.pt").read_text() == text
+    # The job dies before it has sent this one.
+    (tmp_path / "checkpoint-1/late.pt").write_text("late")
+    (run := new_run(path, tmp_path)).start(ALONE)
+    run.follow(ALONE)
+    assert (tmp_path / "checkpoint-1/late.pt").read_bytes() == client.get(f"{path}/1/late.pt") == b"late"
+
+
 def test_second_kill_keeps_the_spare(path: str, tmp_path: Path) -> None:
     save(tmp_path, 1, "first")
     _folder.upload(Client(), tmp_path / "checkpoint-1", path, ALONE)

@@ -66,6 +66,21 @@ def test_trainer_resumes_on_other_hosts(path: str, tmp_path: Path, size: int) ->
         wait(ranks)
 
 
+def test_file_of_a_later_callback_is_restored(path: str, tmp_path: Path) -> None:
+    class Averages(transformers.TrainerCallback):
+        def on_save(self, args: Any, state: Any, control: Any, **_: Any) -> None:
+            Path(args.output_dir, f"checkpoint-{state.global_step}/ema.pt").write_bytes(b"%d" % state.global_step)
+
+    def new_trainer(host: str) -> Any:
+        model, arguments, data = training(tmp_path / host, 4, save_steps=2).values()
+        callbacks = [CheckpointCallback(path), Averages()]
+        return transformers.Trainer(model, arguments, train_dataset=data, callbacks=callbacks)
+
+    new_trainer("first").train()
+    new_trainer("second")
+    assert (tmp_path / "second/checkpoint-4/ema.pt").read_bytes() == b"4" and Client().get(f"{path}/2/ema.pt") == b"2"
+
+
 def test_best_checkpoint_survives_and_a_run_is_never_overwritten(path: str, tmp_path: Path) -> None:
     def new_trainer(host: str, steps: int) -> Any:
         options = {"eval_strategy": "steps", "eval_steps": 1, "load_best_model_at_end": True}
