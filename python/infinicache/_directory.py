@@ -9,7 +9,7 @@ from typing import Any
 
 from ._client import Client, or_default
 from ._memory_directory import MemoryDirectory
-from ._source import Manifest, Progress, Source, evicted, is_safe, retry_if_replaced
+from ._source import Progress, Source, retry_if_replaced
 
 # Programs keep only the text of a path, so a directory must outlive its `Directory`.
 _in_memory: dict[str, MemoryDirectory] = {}
@@ -40,6 +40,7 @@ def fetch_directory(
     *,
     include: str | Iterable[str] = (),
     exclude: str | Iterable[str] = (),
+    delete: bool = False,
     progress: Progress = True,
     client: Client | None = None,
 ) -> Directory:
@@ -47,16 +48,19 @@ def fetch_directory(
 
     Args:
         source: `hf://OWNER/NAME[@REVISION][/PATH]` behind the mirror, or `BUCKET[/PREFIX]`.
-        path: A new or empty directory, or the result of an earlier call. It changes in one step, gets only the files
-            that it lacks, and keeps those that others have added. Without it, the files are in memory until the
-            directory is closed or the process ends.
+        path: Any directory. It gets only the files that it lacks, never has files of two versions, and keeps those that
+            others have added or edited. Without it, the files are in memory until the directory is closed or the
+            process ends.
         include: Patterns such as `*.safetensors`, as in `hf download`. Defaults to all files.
         exclude: Patterns of files to leave out.
+        delete: Whether to remove fetched files that a bucket no longer lists, even if it may only have evicted them.
         progress: Whether a long fetch shows its progress on standard error, or a function that gets the bytes that
             are done and their total.
     """
-    files = Source(or_default(client), source, _patterns(include), _patterns(exclude), progress=progress)
+    files = Source(or_default(client), source, _patterns(include), _patterns(exclude), progress=progress, delete=delete)
     if path is not None:
+        if not os.fspath(path):
+            raise ValueError("path is empty: name a directory, such as '.', or pass None")
         path = os.path.abspath(os.path.expanduser(path))
         files.fetch(path)
         return Directory(path)
@@ -70,29 +74,16 @@ def _patterns(given: str | Iterable[str] | None) -> list[str]:
 
 
 def _fill_memory(source: Source) -> MemoryDirectory:
-    manifest = source.resolve()
-    if manifest.missing:
-        raise evicted(manifest.url, manifest.missing[0])
-    directory = MemoryDirectory()
+    manifest = source.resolve(whole=True)
+    directory = MemoryDirectory(manifest)
     try:
         for file in manifest.files:
-            _create(directory, file["name"], manifest)
-        source.fill(manifest.files, str(directory.path))
-    except BaseException:
+            directory.create(file["name"])
+        source.fill(manifest.files, str(directory.path), latest=True)
+    except BaseException as error:
         directory.close()
+        if isinstance(error, OSError) and error.errno == errno.EMFILE:
+            text = f"{len(manifest.files)} files in memory exceed the limit on open files: name a path"
+            raise OSError(errno.EMFILE, text, manifest.url) from None
         raise
     return directory
-
-
-def _create(directory: MemoryDirectory, name: str, manifest: Manifest) -> None:
-    if not is_safe(name):
-        raise ValueError(f"{manifest.url}: {name!r} is not a valid file name: exclude it")
-    try:
-        directory.create(name)
-    except (FileExistsError, NotADirectoryError):
-        raise ValueError(f"{manifest.url}: the source has both {name!r} and a file above it: exclude one") from None
-    except OSError as error:
-        if error.errno != errno.EMFILE:
-            raise
-        text = f"{len(manifest.files)} files in memory exceed the limit on open files: name a path"
-        raise OSError(errno.EMFILE, text, manifest.url) from None

@@ -29,7 +29,7 @@ class LazyDirectory:
 
     def __init__(self, snapshot: Snapshot, ranks: Group) -> None:
         self.fetched: set[str] = set()
-        self.memory = MemoryDirectory()
+        self.memory = MemoryDirectory(snapshot.manifest)
         self.path = str(self.memory.path)
         self._snapshot = snapshot
         self._ranks = ranks

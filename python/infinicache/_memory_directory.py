@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import hashlib
+import itertools
 import os
+import re
 import resource
 import shutil
 import tempfile
@@ -11,6 +14,7 @@ import weakref
 from pathlib import Path
 
 from . import _native
+from ._source import Manifest
 
 
 class MemoryDirectory:
@@ -19,18 +23,27 @@ class MemoryDirectory:
     On other systems than Linux, the files are ordinary temporary ones.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, manifest: Manifest) -> None:
         self.root = Path(tempfile.mkdtemp(prefix="infinicache-"))
-        self.path = self.root / "files"
-        self.path.mkdir()
+        self.path = self.root / "files" / _name_of(manifest)
         self._descriptors: dict[str, int] = {}
-        self.close = weakref.finalize(self, _remove, os.getpid(), self.root, self._descriptors)
+        self._aliases = (f"{self.root}/{number}" for number in itertools.count())
+        self.close = weakref.finalize(self, _remove, os.getpid(), self.root, self.path, self._descriptors)
+        for directory in "", *manifest.directories:
+            (self.path / directory).mkdir(parents=True, exist_ok=True)
 
     def create(self, name: str) -> str:
         """Makes `name` an empty file, and returns the path at which the user's other processes can open it."""
         if hasattr(_native, "memory_file"):
             _allow_descriptors(len(self._descriptors))
-            return self._hold(name, _native.memory_file("infinicache"))
+            # The kernel shows the file as `/memfd:NAME (deleted)`, and `os.path.realpath` takes that for its path. With
+            # this name, it arrives at a link to the same file. Otherwise datasets would skip the file as a broken link.
+            alias = next(self._aliases)
+            path = self._hold(
+                name, _native.memory_file(f"/..{alias}" if len(os.fsencode(alias)) < 240 else "infinicache")
+            )
+            os.symlink(path, f"{alias} (deleted)")
+            return path
         descriptor, path = tempfile.mkstemp(dir=self.root)
         os.close(descriptor)
         self.link(name, path)
@@ -62,6 +75,17 @@ class MemoryDirectory:
         return path
 
 
+def _name_of(manifest: Manifest) -> str:
+    """Returns the name of a local copy, by which programs identify a model."""
+    name = (
+        re.sub(r"@[0-9a-f]{40}$|[^\w.-]", "", manifest.url.rpartition("/")[2], flags=re.ASCII)[:100].strip(".")
+        or "model"
+    )
+    code = [(file["name"], file["etag"]) for file in manifest.files if file["name"].endswith(".py")]
+    # transformers names a model's modules after its directory, so other code needs another name.
+    return f"{name}-{hashlib.sha256(repr(code).encode()).hexdigest()[:8]}" if code else name
+
+
 def _allow_descriptors(held: int) -> None:
     """Raises the soft limit on open files, which is often 1,024, once they take a quarter of it."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -70,14 +94,14 @@ def _allow_descriptors(held: int) -> None:
             resource.setrlimit(resource.RLIMIT_NOFILE, (min(2 * soft, hard), hard))
 
 
-def _remove(owner: int, root: Path, descriptors: dict[str, int]) -> None:
+def _remove(owner: int, root: Path, path: Path, descriptors: dict[str, int]) -> None:
     # A forked child leaves the directory to its parent. The links go first, because the numbers will be reused.
     if os.getpid() == owner:
         # Unlike `rmtree`, this works when no descriptor is left.
         while descriptors:
             name, descriptor = descriptors.popitem()
             with contextlib.suppress(OSError):
-                os.unlink(root / "files" / name)
+                os.unlink(path / name)
             os.close(descriptor)
         shutil.rmtree(root, ignore_errors=True)
     while descriptors:

@@ -20,7 +20,9 @@ INDEX = "model.safetensors.index.json"
 SINGLE_FILE = "model.safetensors"
 # The entry in the metadata of an index with the SHA-256 of each file that `save` stored beside the weights.
 SAVED_FILES = "infinicache_files"
-# The metadata that marks those files.
+# The entry with the ETag of the `SINGLE_FILE` that the save has yet to delete.
+REPLACES = "infinicache_replaces"
+# The metadata that marks those files: the ID in the names of the shards, a space, and a hash of the file's place.
 SAVED_BY = "saved-by"
 
 # Enough for most headers.

@@ -19,7 +19,7 @@ from ._client import Client, run_batch
 from ._dtensor import is_dtensor, local_tensor
 from ._folder import GUARD, MANIFEST, names_in, start_put
 from ._group import Group
-from ._model_files import INDEX, SAVED_BY, SAVED_FILES, SINGLE_FILE, saved_files, shards_of
+from ._model_files import INDEX, REPLACES, SAVED_BY, SAVED_FILES, SINGLE_FILE, saved_files, shards_of
 from ._native import Operation
 from ._safetensors_header import DTYPES, sibling
 from ._steps import Layout, check_keep, parse_step, rotation_for
@@ -52,26 +52,37 @@ class _Commit:
         self._client = client
         self._directory = directory
         self._files = files
-        self._old_files = Lookup(lambda: _find_old_files(client, directory, bool(files), keeps_files))
+        self._old_files = Lookup(lambda: _find_old_files(client, directory, keeps_files or not files))
         self._rotation = rotation_for(client, directory, keep, _LAYOUT)
 
     def run(self, weight_map: dict[str, str], metadata: dict[str, Any]) -> None:
         client = self._client
         index = f"{self._directory}/{INDEX}"
-        others = {sibling(index, name): data for name, data in self._files.items()}
+        others = {name: sibling(index, name) for name in self._files}
         digests = {name: hashlib.sha256(data).hexdigest() for name, data in self._files.items()}
-        marked = WriteOptions(metadata={SAVED_BY: "infinicache"})
-        run_batch((client._put(path, data, marked) for path, data in others.items()), Operation.wait)
+        save = next(iter(weight_map.values())).split("-")[1]
+
+        def put(name: str) -> Operation[str]:
+            options = WriteOptions(metadata={SAVED_BY: f"{save} {_place(others[name], name)}"})
+            return client._put(others[name], self._files[name], options)
+
+        run_batch(map(put, others), Operation.wait)
         try:
-            old, kept = self._old_files.result()
+            old, kept, single = self._old_files.result()
         except OSError as error:
             warnings.warn(f"the shards of an earlier model in {self._directory} may remain: {error}", stacklevel=5)
-            # transformers would prefer this file to the index.
-            old = {f"{self._directory}/{SINGLE_FILE}"}
-            kept = {}
-        document = {"metadata": metadata | {SAVED_FILES: kept | digests}, "weight_map": weight_map}
-        client.put(index, json.dumps(document).encode())
-        client.delete_many(old - others.keys(), unordered=True)
+            old, kept, single = set(), {}, ""
+
+        def commit(pending: dict[str, str]) -> None:
+            document = {"metadata": metadata | {SAVED_FILES: kept | digests} | pending, "weight_map": weight_map}
+            client.put(index, json.dumps(document).encode())
+
+        if single is not None:
+            # transformers would prefer this file to the index, so readers must know that it belongs to the old model.
+            commit({REPLACES: single})
+            client.delete(f"{self._directory}/{SINGLE_FILE}")
+        commit({})
+        client.delete_many(old - set(others.values()), unordered=True)
         if self._rotation:
             self._rotation.rotate()
 
@@ -204,29 +215,31 @@ def _serialize(tensors: dict[str, torch.Tensor]) -> tuple[bytes | torch.Tensor, 
     return len(text).to_bytes(8, "little") + text, *(tensors[name] for name in names)
 
 
-def _find_old_files(
-    client: Client, directory: str, has_files: bool, keeps_files: bool
-) -> tuple[set[str], dict[str, str]]:
-    """Returns the paths that a new save replaces, and the digests of the files that it takes over.
+def _place(path: str, name: str) -> str:
+    """Returns what tells a saved file from its copies, which have the same metadata."""
+    return hashlib.sha256(f"{path}\n{name}".encode()).hexdigest()[:32]
+
+
+def _find_old_files(client: Client, directory: str, keeps_files: bool) -> tuple[set[str], dict[str, str], str | None]:
+    """Returns the paths that a new save replaces, the digests of the files that it takes over, and the ETag of
+    `SINGLE_FILE`.
 
     The shards of a save in progress are in no index.
     """
     names = SINGLE_FILE, INDEX, GUARD, MANIFEST
     single, index, guard, manifest = client.stat_many(f"{directory}/{name}" for name in names)
-    paths = {single.path} if single else set()
     # An interrupted save of the other kind would hide this one.
-    if guard and not manifest:
-        paths.add(guard.path)
+    paths = {guard.path} if guard and not manifest else set()
     kept: dict[str, str] = {}
-    if not index:
-        return paths, kept
-    with contextlib.suppress(ValueError):
-        paths |= {path for path in shards_of(client, index) if path.endswith(".safetensors")}
-        saved = (saved_files(client, index) or {}) if has_files else {}
-        files = client.stat_many(sibling(index.path, name) for name in saved)
-        for (name, digest), file in zip(saved.items(), files, strict=True):
-            if file and keeps_files:
-                kept[name] = digest
-            elif file and SAVED_BY in file.metadata:
-                paths.add(file.path)
-    return paths, kept
+    if index:
+        with contextlib.suppress(ValueError):
+            paths |= {path for path in shards_of(client, index) if path.endswith(".safetensors")}
+            saved = saved_files(client, index) or {}
+            files = client.stat_many(sibling(index.path, name) for name in saved)
+            for (name, digest), file in zip(saved.items(), files, strict=True):
+                if file and keeps_files:
+                    kept[name] = digest
+                # Up to release 0.4, a mark has no place.
+                elif file and file.metadata.get(SAVED_BY, "").endswith(("infinicache", _place(file.path, name))):
+                    paths.add(file.path)
+    return paths, kept, single.etag if single else None

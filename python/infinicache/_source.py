@@ -38,6 +38,7 @@ class Manifest:
     is_from_fallback: bool
     files: list[Entry]
     missing: list[str]
+    directories: list[str]
 
 
 class Source:
@@ -52,6 +53,7 @@ class Source:
         *,
         progress: Progress = False,
         may_fall_back: bool = True,
+        delete: bool = False,
     ) -> None:
         if not isinstance(name, str):
             raise TypeError(f"a source must be a str, not {type(name).__name__}")
@@ -63,7 +65,7 @@ class Source:
         self._origin_error: Exception | None = None
         self._poll_ms = _POLL_MS
         self._progress = progress
-        options = SourceOptions(list(include), list(exclude), has_bucket_fallback=self._origin is not None)
+        options = SourceOptions(list(include), list(exclude), has_bucket_fallback=bool(self._origin), delete=delete)
         if is_hub:
             settings = {"mirror_url": mirror_url(client._sources), "hub_token": hub_token(client._sources)}
             options = dataclasses.replace(options, hub_fallback=self._fallback_url, **settings)  # type: ignore[arg-type]
@@ -77,15 +79,19 @@ class Source:
         """Returns the library's `Commit`."""
         return json.loads(self._run(self._native.commit()))
 
-    def resolve(self) -> Manifest:
-        return Manifest(**json.loads(self._run(self._native.resolve())))
+    def resolve(self, *, whole: bool = False) -> Manifest:
+        """With `whole`, it refuses files that cannot become a complete directory."""
+        return Manifest(**json.loads(self._run(self._native.resolve(whole))))
 
     def fetch(self, path: str) -> None:
         self._run(self._native.fetch(path))
 
-    def fill(self, files: list[Entry], folder: str) -> None:
-        """Writes each file to its name in `folder`, where it must exist and be empty."""
-        self._run(self._native.fill(json.dumps(files), folder))
+    def fill(self, files: list[Entry], folder: str, *, latest: bool = False) -> None:
+        """Writes each file to its name in `folder`, where it must exist and be empty.
+
+        With `latest`, a file that belongs to no save may get a later version.
+        """
+        self._run(self._native.fill(json.dumps(files), folder, latest))
 
     def read(self, file: Entry, start: int, end: int) -> bytes:
         return self._run(self._native.read(json.dumps(file), start, end))
@@ -113,9 +119,13 @@ class Source:
         for kind, error in self._native.take_warnings():
             if kind == "fallback":
                 _fallback.warn(str(self._fallback_url), error)
-            else:
+            elif kind == "unlisted":
                 text = f"cannot list {self._name}; using the files that were saved with it: {error}"
                 warnings.warn(text, stacklevel=2)
+            elif kind == "kept":
+                warnings.warn(f"{self._name}: {error}", stacklevel=2)
+            elif self._progress is True:
+                print(f"{self._name}: {error}", file=sys.stderr)
         for request in self._native.take_requests():
             self._poll_ms = _FALLBACK_POLL_MS
             threading.Thread(target=self._serve, args=(request,), daemon=True).start()

@@ -40,6 +40,7 @@ class SourceOptions:
     hub_token: str | None = field(default=None, repr=False)
     hub_fallback: str | None = None
     has_bucket_fallback: bool = False
+    delete: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -34,8 +34,8 @@ class Killed(BaseException):
 class Mortal(Client):
     """A client that dies after `allowed` writes and deletes. Each of those is complete when the next starts."""
 
-    def __init__(self, allowed: int) -> None:
-        super().__init__()
+    def __init__(self, allowed: int, *servers: str) -> None:
+        super().__init__(*servers)
         self._allowed = allowed
 
     def _change(self, start: Callable[[], Any]) -> Any:

@@ -3,7 +3,7 @@
 import contextlib
 import dataclasses
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 from harness import ROOT, Cache, reserve_ports
@@ -47,11 +47,11 @@ class Mirror:
 
 
 @contextlib.contextmanager
-def start(settings: str = "") -> Iterator[Mirror]:
+def start(settings: str = "", buckets: Sequence[str] = ("scratch",), pool: str = "") -> Iterator[Mirror]:
     """Starts a hub and its mirror. `settings` are appended to `--mirror`."""
     with Sandbox() as sandbox:
         hub = Hub(sandbox)
         [port] = reserve_ports(1)
         flags = f"--mirror-port {port} --mirror huggingface={hub.url},origin-redirect-host={hub.downloads.address}"
-        with contextlib.closing(Cache(sandbox.root, ["scratch"], flags + settings)) as cache:
+        with contextlib.closing(Cache(sandbox.root, list(buckets), f"{flags}{settings} {pool}")) as cache:
             yield Mirror(hub, cache, f"http://127.0.0.1:{port}")

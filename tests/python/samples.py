@@ -1,6 +1,7 @@
 """Tensors and damaged files for the tests."""
 
 import random
+import re
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
@@ -37,9 +38,10 @@ def assert_same(found: Mapping[str, Any], expected: Mapping[str, Any]) -> None:
 
 
 def contents(folder: str | Path) -> dict[str, bytes]:
-    """Returns the files below a directory, without the library's record."""
-    files = (file for file in Path(folder).rglob("*") if file.is_file() and file.name != ".infinicache.json")
-    return {file.relative_to(folder).as_posix(): file.read_bytes() for file in files}
+    """Returns the files below a directory, without the library's record and workspace, and those of `hf download`."""
+    names = (file.relative_to(folder).as_posix() for file in Path(folder).rglob("*") if file.is_file())
+    hidden = re.compile(r"(^|/)(\.infinicache\.json$|\.infinicache/|\.cache/huggingface/)")
+    return {name: Path(folder, name).read_bytes() for name in names if not hidden.search(name)}
 
 
 def mutations(data: bytes, count: int) -> Iterator[bytes]:

@@ -62,7 +62,9 @@ def test_only_changed_files_are_fetched(client: Client, path: str, tmp_path: Pat
     assert fetched_bytes(f"infinicache://{path}/", folder) == 0
     client.put(f"{path}/config.json", b"new")
     client.delete(f"{path}/old/file")
-    assert fetched_bytes(path, folder) == 3
+    with pytest.warns(UserWarning, match='last copy: "old/file"'):
+        assert fetched_bytes(path, folder) == 3
+    assert fetched_bytes(path, folder, delete=True) == 0
     assert contents(folder) == model() | {"config.json": b"new"}
     assert not (folder / "old").exists() and os.listdir(folder.parent) == ["model"]
     (folder / "config.json").unlink()
@@ -77,8 +79,6 @@ def test_foreign_files_are_never_replaced_or_deleted(client: Client, path: str, 
     (tmp_path / "outside").mkdir()
     owner = 1234 if os.geteuid() == 0 else os.geteuid()
     os.chown(folder, owner, -1)
-    with pytest.raises(FileExistsError, match="has other files"):
-        fetch_directory(path, tmp_path)
     fetch_directory(path, folder)
     (folder / "a/notes").write_text("mine")
     (folder / "private").mkdir(0o700)
@@ -91,16 +91,16 @@ def test_foreign_files_are_never_replaced_or_deleted(client: Client, path: str, 
 
     for name in "a/notes", "a/notes/below", "link/file", "private":
         client.put(f"{path}/{name}", b"theirs")
-        with pytest.raises(FileExistsError, match="something else"):
+        with pytest.raises(FileExistsError, match="something else|a link"):
             fetch_directory(path, folder)
         client.delete(f"{path}/{name}")
     (folder / "a/config.json").write_text("3")
-    with pytest.raises(FileExistsError, match="config.json"):
+    with pytest.warns(UserWarning, match="edited.*config.json"):
         fetch_directory(path, folder)
     assert contents(tmp_path) == {"model/a/config.json": b"3", "model/a/notes": b"mine"}
 
 
-@pytest.mark.parametrize("name", ["../outside", "a/../../outside", "/outside", "a//b", "./a"])
+@pytest.mark.parametrize("name", ["../outside", "a/../../outside", "/../outside"])
 def test_no_name_leaves_the_directory(client: Client, path: str, tmp_path: Path, name: str) -> None:
     upload(client, path, {name: b"", "good": b""})
     for folder in tmp_path / "model", None:
@@ -110,20 +110,15 @@ def test_no_name_leaves_the_directory(client: Client, path: str, tmp_path: Path,
     assert contents(fetch_directory(path, tmp_path / "model", include="good")) == {"good": b""}
 
 
-def test_mistakes(client: Client, path: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_mistakes(client: Client, path: str, tmp_path: Path) -> None:
     client.put(f"{path}/a", b"")
     for source, options in (f"{path}/absent", {}), ("absent", {}), (path, {"include": "b"}):
         with pytest.raises(FileNotFoundError):
             fetch_directory(source, tmp_path / "model", **options)  # type: ignore[arg-type]
-    upload(client, f"{path}/clash", {"a": b"", "a/b/c": b""})
+    upload(client, f"{path}/clash", {"a": b"1", "a/b/c": b""})
     for target in tmp_path / "model", None:
         with pytest.raises(ValueError, match="has both"):
             fetch_directory(f"{path}/clash", target)
-    client.delete(f"{path}/clash/a")
-    monkeypatch.chdir(tmp_path)
-    for folder, problem in (".", "working directory"), ("/proc", "mount point"):
-        with pytest.raises(ValueError, match=f"{problem}.*name a subdirectory"):
-            fetch_directory(path, folder)
     assert not os.listdir(tmp_path)
 
 
@@ -159,6 +154,7 @@ def test_directory_in_memory(client: Client, path: str) -> None:
     descriptors = set(os.listdir("/proc/self/fd"))
     with fetch_directory(path) as folder:
         assert contents(folder) == model() and type(pickle.loads(pickle.dumps(folder))) is str
+        assert Path(folder).name == path.split("/")[1] and Path(folder, "config.json").resolve().read_bytes() == b"0"
         assert all(file.is_symlink() or file.is_dir() for file in Path(folder).parent.rglob("*"))
         assert subprocess.check_output(["cat", f"{folder}/config.json"], timeout=TIMEOUT) == b"0"
         with open(f"{folder}/config.json", "rb") as file:
@@ -214,8 +210,8 @@ def test_killed_or_frozen_caller_leaves_the_old_version(mirror: Mirror, tmp_path
         os.waitid(os.P_PID, process.pid, os.WSTOPPED)
         with pytest.raises(TimeoutError, match="has stopped"):
             fetch_directory(url, folder, client=Client(timeout=3))
-    assert contents(folder) == model(1) and len(os.listdir(tmp_path)) == 2
-    assert contents(fetch_directory(url, folder)) == model(2) and os.listdir(tmp_path) == ["model"]
+    assert contents(folder) == model(1) and (folder / ".infinicache").exists()
+    assert contents(fetch_directory(url, folder)) == model(2) and not (folder / ".infinicache").exists()
 
 
 def test_failed_write_leaves_the_old_version(client: Client, path: str, tmp_path: Path) -> None:
@@ -231,7 +227,7 @@ def test_failed_write_leaves_the_old_version(client: Client, path: str, tmp_path
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, limits)
     assert raised.value.errno == errno.EFBIG and contents(tmp_path / "model") == model(1)
-    until(lambda: os.listdir(tmp_path) == ["model"])
+    until(lambda: not list(tmp_path.rglob("*.part")))
 
 
 def test_fetch_starts_again_if_a_file_changes(cache: Cache, client: Client, path: str, tmp_path: Path) -> None:

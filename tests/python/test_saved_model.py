@@ -1,10 +1,12 @@
 """The files beside a saved model, its rotation, and the command that checks it."""
 
+import contextlib
 import json
 from typing import Any
 
 import pytest
 import torch
+from harness import Killed, Mortal
 from samples import assorted, contents
 
 from infinicache import Client, check, fetch_directory
@@ -58,10 +60,10 @@ def test_directory_has_the_shards_of_one_save(client: Client, path: str) -> None
         with fetch_directory(source) as folder:
             return set(contents(folder))
 
-    client.put_many({f"{path}/notes.txt": b"", f"{path}/2/config.json": b""})
+    client.put(f"{path}/notes.txt", b"")
     for step in 1, 2:
         with pytest.raises(OSError, match="killed"):
-            save(f"{path}/{step}", WEIGHTS, client=KilledBeforeIndex())
+            save(f"{path}/{step}", WEIGHTS, files={"config.json": b""} if step == 2 else {}, client=KilledBeforeIndex())
     with pytest.raises(FileNotFoundError, match="interrupted"):
         names(f"{path}/1")
     save(f"{path}/1", WEIGHTS)
@@ -70,6 +72,36 @@ def test_directory_has_the_shards_of_one_save(client: Client, path: str) -> None
     client.delete_many(file.path for file in client.list(f"{path}/1/model-"))
     with pytest.raises(FileNotFoundError, match=f"{shard}.*evicted"):
         names(f"{path}/1")
+
+
+def test_copied_and_uploaded_files_are_ordinary(client: Client, path: str) -> None:
+    for number in 1, 2:
+        save(f"{path}/{number}", WEIGHTS, files={"config.json": b"%d" % number, f"{number}.txt": b""})
+    for name in "config.json", "1.txt":
+        client.copy(f"{path}/1/{name}", f"{path}/2/{name}")
+    assert config_files(f"{path}/2").items() >= {"config.json": b"1", "1.txt": b"", "2.txt": b""}.items()
+    # Upload times do not decide between these and the index, not even without its shards.
+    client.put(f"{path}/1/model.safetensors", b"tuned")
+    client.copy(f"{path}/1/model.safetensors.index.json", f"{path}/index")
+    client.copy(f"{path}/index", f"{path}/1/model.safetensors.index.json")
+    client.delete_many(file.path for file in client.list(f"{path}/1/model-"))
+    assert contents(fetch_directory(f"{path}/1"))["model.safetensors"] == b"tuned"
+
+
+def test_save_over_plain_weights_is_whole_or_fails(client: Client, path: str) -> None:
+    for allowed in range(7):
+        client.put_many({f"{path}/{allowed}/{name}": b"old" for name in ("config.json", "model.safetensors")})
+        with contextlib.suppress(Killed):
+            save(f"{path}/{allowed}", WEIGHTS, files={"config.json": b"new"}, client=Mortal(allowed))
+        # This kill comes between the configuration and the index.
+        if allowed == 2:
+            with pytest.raises(FileNotFoundError, match="interrupted"):
+                fetch_directory(f"{path}/{allowed}")
+            continue
+        files = contents(fetch_directory(f"{path}/{allowed}"))
+        assert (files["config.json"], "model.safetensors" in files) == (
+            (b"old", True) if allowed < 2 else (b"new", False)
+        )
 
 
 def test_keep(client: Client, path: str) -> None:

@@ -81,7 +81,7 @@ pub enum Command {
     /// while it is read.
     ///
     /// Each file of a directory is stored as KEY/PATH. Symbolic links are followed;
-    /// special files and empty directories are not stored.
+    /// special files are not stored. A model replaces the other forms of its weights.
     Put(put::Put),
 
     /// Download a model, an object or a value to a directory, a file or standard output

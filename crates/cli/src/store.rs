@@ -1,18 +1,18 @@
 //! The two ways in which a file is uploaded: as a value, or through a bucket's gateway.
 
-use std::{fs::File, time::Duration};
+use std::{collections::BTreeSet, fs::File, time::Duration};
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use clap::Args;
 use infinicache_client::{
-    Bucket, BucketClient, Client, Error, ErrorKind, Name, ObjectOptions, PutOptions,
+    Bucket, BucketClient, Client, Error, ErrorKind, ListOptions, Name, ObjectOptions, PutOptions,
 };
 
 use crate::{
     connect::positive_duration,
     key::Key,
-    listing::BATCH,
+    listing::{self, BATCH},
     pipe::{FileReader, FileSnapshot},
     progress::Progress,
 };
@@ -146,6 +146,56 @@ impl Store<'_> {
             Self::Buckets(client) => {
                 let (bucket, key) = locate(client, key)?;
                 Ok(etag_of(&bucket, &key).await?.is_some())
+            }
+        }
+    }
+
+    /// Returns the rest of each key that starts with `prefix`, unless that is not UTF-8.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::exists`].
+    pub async fn names_under(self, prefix: &Key) -> Result<BTreeSet<String>> {
+        let rest = |key: &[u8], start: &[u8]| {
+            Some(str::from_utf8(key.strip_prefix(start)?).ok()?.to_owned())
+        };
+        let (bucket, start) = match self {
+            Self::Values(client) => {
+                let keys = listing::sorted_keys(client, prefix.as_ref()).await?;
+                return Ok(keys
+                    .iter()
+                    .filter_map(|key| rest(key, prefix.as_ref()))
+                    .collect());
+            }
+            Self::Buckets(client) => locate(client, prefix)?,
+        };
+        let mut options = ListOptions::default().prefix(&start);
+        let mut names = BTreeSet::new();
+        loop {
+            let page = bucket.list(&options).await?;
+            names.extend(
+                page.objects
+                    .iter()
+                    .filter_map(|it| rest(it.key.as_bytes(), start.as_bytes())),
+            );
+            match page.next_token {
+                Some(token) => options = options.token(token),
+                None => return Ok(names),
+            }
+        }
+    }
+
+    /// Deletes `keys`, of which there must be one.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::exists`].
+    pub async fn delete_many(self, keys: &[Key]) -> Result<()> {
+        match self {
+            Self::Values(client) => Ok(client.delete_many(keys).await.map(drop)?),
+            Self::Buckets(client) => {
+                let (bucket, names) = locate_all(client, keys).context("a key is invalid")?;
+                Ok(bucket.delete_many(&names).await?)
             }
         }
     }

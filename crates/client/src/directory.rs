@@ -25,26 +25,37 @@
 // - `name` and `patterns`: parse what the caller asks for;
 // - `source`: the cache or its fallback; `resolve`: chooses the files; `saves`: keeps saves apart;
 // - `hub`: a hub's API; `web`: its HTTP client;
-// - `fill`: moves bytes into files;
-// - `workspace`: the lock and the hidden directory; `destination`: replaces the visible one.
+// - `fill`: moves bytes into files; `digest`: checks them;
+// - `record`: what a destination has; `plan`: what must change; `adoption`: files that others have fetched;
+// - `workspace`: the lock and the hidden directory; `install`: changes the visible one; `tree`: reaches its files;
+// - `weights`: the names that loaders look for; `upload`: the way back.
 
-mod destination;
+mod adoption;
+mod digest;
 mod fetch;
 mod fill;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;
 mod hub;
+mod install;
 mod manifest;
 pub(crate) mod name;
 mod options;
 mod patterns;
+mod plan;
+mod record;
 mod resolve;
 mod saves;
 mod source;
+mod tree;
+mod upload;
 mod web;
+mod weights;
 mod workspace;
 
 pub use manifest::{Commit, FileEntry, Manifest};
 pub use options::{DirectoryOptions, Event, Origin, OriginFile};
 pub use source::Source;
+#[doc(hidden)]
+pub use {options::list_names, upload::UploadPlan};

@@ -41,6 +41,7 @@ pub(crate) struct SourceOptions {
     hub_token: Option<String>,
     hub_fallback: Option<String>,
     has_bucket_fallback: bool,
+    delete: bool,
 }
 
 #[derive(Default)]
@@ -89,7 +90,8 @@ impl Mailbox {
             Event::Progress { done, total } => *self.progress.lock() = Some((done, total)),
             Event::Fallback(error) => self.warnings.lock().push(("fallback", describe(error))),
             Event::Unlisted(error) => self.warnings.lock().push(("unlisted", describe(error))),
-            _ => {}
+            Event::Removed(_) => self.warnings.lock().push(("removed", event.to_string())),
+            event => self.warnings.lock().push(("kept", event.to_string())),
         }
     }
 
@@ -169,6 +171,9 @@ impl Source {
         if given.has_bucket_fallback {
             options = options.bucket_fallback(mailbox.clone());
         }
+        if given.delete {
+            options = options.delete();
+        }
         let runtime = runtime(py)?;
         let _entered = runtime.enter();
         let source = directory::Source::new(client, &name, options);
@@ -211,9 +216,13 @@ impl Source {
         })
     }
 
-    fn resolve(&self, py: Python<'_>) -> PyResult<Operation> {
-        self.start(py, async |source| {
-            json(serde_json::to_string(&source.resolve().await?))
+    fn resolve(&self, py: Python<'_>, whole: bool) -> PyResult<Operation> {
+        self.start(py, async move |source| {
+            let manifest = source.resolve().await?;
+            if whole {
+                manifest.check()?;
+            }
+            json(serde_json::to_string(&manifest))
         })
     }
 
@@ -224,10 +233,20 @@ impl Source {
         })
     }
 
-    fn fill(&self, py: Python<'_>, files: &str, path: PathBuf) -> PyResult<Operation> {
+    fn fill(
+        &self,
+        py: Python<'_>,
+        files: &str,
+        path: PathBuf,
+        latest: bool,
+    ) -> PyResult<Operation> {
         let files: Vec<FileEntry> = serde_json::from_str(files).map_err(invalid)?;
         self.start(py, async move |source| {
-            source.fill(&files, &path).await?;
+            if latest {
+                source.fill_latest(&files, &path).await?;
+            } else {
+                source.fill(&files, &path).await?;
+            }
             Ok(Output::Nothing)
         })
     }

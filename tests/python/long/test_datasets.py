@@ -8,11 +8,14 @@ from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 
+import datasets
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 import s3fs
 from harness import TIMEOUT, Cache, Minio, recipe
+
+from infinicache import fetch_directory
 
 TEXTS = [f"sample {number}" for number in range(200)]
 
@@ -44,3 +47,9 @@ def test_workers_read_each_sample_once(
     command = [sys.executable, "read.py"]
     output = subprocess.check_output(command, cwd=tmp_path, env=environment, text=True, timeout=TIMEOUT)
     assert sorted(line for line in output.splitlines() if line.startswith("sample")) == sorted(TEXTS)
+
+
+def test_data_set_in_memory(data_cache: Cache, tmp_path: Path) -> None:
+    with fetch_directory("data/text", client=data_cache.client()) as folder:
+        rows = datasets.load_dataset(folder, split="train", cache_dir=str(tmp_path))
+    assert sorted(rows["text"]) == sorted(TEXTS)

@@ -110,6 +110,23 @@ def test_loggers_of_lightning(path: str) -> None:
     assert fs.glob(f"{root}/**/*.ckpt")
 
 
+def test_lightning_resumes_from_the_path_of_its_last_checkpoint(path: str) -> None:
+    def fit(epochs: int, start: str | None) -> int:
+        model = BoringModel()
+        steps = []
+        model.on_train_batch_end = lambda *_: steps.append(1)  # type: ignore[method-assign]
+        callback = lightning.pytorch.callbacks.ModelCheckpoint(root, save_last=True)
+        trainer = lightning.Trainer(callbacks=callback, logger=False, max_epochs=epochs, limit_train_batches=1)
+        trainer.fit(model, ckpt_path=start)
+        return len(steps)
+
+    root = f"infinicache://ckpt/{path}"
+    assert fit(2, None) == 2 and fit(3, f"{root}/last.ckpt") == 1
+    # It looks for the listed names without their protocol, on the local disk. Once that changes, so does the guide.
+    with pytest.warns(UserWarning, match="no last checkpoint"):
+        assert fit(3, "last") == 3
+
+
 def test_streamer_recipe_with_a_model_beyond_its_buffer(origin: Minio, monkeypatch: pytest.MonkeyPatch) -> None:
     weights = {str(number): torch.rand(MIB // 4) for number in range(30)}
     Client(origin.url).put("origin/models/resnet18/model.safetensors", reference.save(weights))

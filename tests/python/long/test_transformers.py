@@ -250,6 +250,20 @@ def test_saved_model_has_its_code(path: str, tmp_path: Path) -> None:
         from_pretrained(f"{path}/second")
 
 
+def test_two_models_run_their_own_code(path: str, tmp_path: Path) -> None:
+    tiny_model().save_pretrained(tmp_path)
+    classes = {"AutoConfig": "settings.OwnConfig", "AutoModelForCausalLM": "layers.Own"}
+    edit(tmp_path / "config.json", model_type="own", architectures=["Own"], auto_map=classes)
+    code = "from transformers import LlamaConfig\nclass OwnConfig(LlamaConfig):\n    model_type = 'own'\n"
+    (tmp_path / "settings.py").write_text(code)
+    code = "from transformers import LlamaForCausalLM\nfrom .settings import OwnConfig\n"
+    code += "class Own(LlamaForCausalLM):\n    config_class = OwnConfig\n"
+    for release in 1, 2:
+        (tmp_path / "layers.py").write_text(f"{code}    release = {release}\n")
+        upload(tmp_path, f"{path}/{release}/final")
+        assert from_pretrained(f"{path}/{release}/final", trust_remote_code=True)[0].release == release
+
+
 def test_quantized_model(path: str, tmp_path: Path) -> None:
     sizes = SIZES | {"hidden_size": 32, "intermediate_size": 32}
     model = transformers.LlamaForCausalLM(transformers.LlamaConfig(**sizes, **HEADS))

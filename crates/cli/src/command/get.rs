@@ -1,8 +1,10 @@
 //! `infinicache get`: downloads a value to a file, or a prefix or a model to a directory.
 
 use std::{
+    ffi::OsStr,
     future::ready,
     ops::Range,
+    os::unix::ffi::OsStrExt,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -20,7 +22,12 @@ use infinicache_daemon::ByteSize;
 use crate::{
     connect::{self, Servers},
     destination::Destination,
-    directory::{batch::Concurrency, download, files},
+    directory::{
+        self,
+        batch::Concurrency,
+        download, files,
+        target::{SafePath, TargetDirectory},
+    },
     exit::{self, ExitReason},
     key::Key,
     model,
@@ -50,7 +57,7 @@ pub struct Get {
     #[arg(conflicts_with = "output")]
     file: Option<PathBuf>,
 
-    /// Output file, or directory with --recursive; `-` or no value means standard output
+    /// Output file or directory; `-` or no value means standard output
     ///
     /// A file is written under a temporary name and renamed when it is complete.
     #[arg(long, short, value_name = "FILE")]
@@ -62,8 +69,8 @@ pub struct Get {
 
     /// Download each NAME/PATH to the file PATH in the output directory; implied for a model's directory
     ///
-    /// For a URL, the directory appears or changes in one step, and only changed files are fetched.
-    /// It must be new, empty, or the result of an earlier `get`.
+    /// For a URL, only changed files are fetched, and the directory never has files of two versions.
+    /// Files that you have added or edited stay. Fetched ones go once their source no longer has them.
     #[arg(long, short, conflicts_with = "range")]
     recursive: bool,
 
@@ -74,6 +81,10 @@ pub struct Get {
     /// Of a model or a bucket's prefix, leave out the files that match this pattern
     #[arg(long, value_name = "PATTERN", conflicts_with = "range")]
     exclude: Vec<String>,
+
+    /// Remove the fetched files that a bucket no longer lists, even if it may only have evicted them
+    #[arg(long, conflicts_with = "range")]
+    delete: bool,
 
     #[command(flatten)]
     naming: Naming,
@@ -91,8 +102,8 @@ pub struct Get {
 
 impl Get {
     pub fn run(self) -> Result<()> {
-        let has_patterns = !self.include.is_empty() || !self.exclude.is_empty();
-        let is_directory = self.recursive || has_patterns;
+        let needs_url = self.delete || !self.include.is_empty() || !self.exclude.is_empty();
+        let is_directory = self.recursive || needs_url;
         let (shown, name) = if is_directory {
             self.directory()?;
             let prefix = self.key.to_directory_prefix();
@@ -103,8 +114,8 @@ impl Get {
             (self.key.clone(), name)
         };
         let result = match &name {
-            Name::Key(_) if has_patterns => {
-                let reason = "--include and --exclude require an s3:// or hf:// name";
+            Name::Key(_) if needs_url => {
+                let reason = "--delete, --include and --exclude require an s3:// or hf:// name";
                 return Err(name::unsupported(&name, reason));
             }
             Name::Key(_) if is_directory => self.get_keys(&shown),
@@ -130,6 +141,25 @@ impl Get {
 
     fn output(&self) -> Option<&Path> {
         self.output.as_deref().or(self.file.as_deref())
+    }
+
+    /// Returns the output of a download that has one file. As with `cp`, that keeps its name in a directory.
+    fn output_file(&self) -> Result<Option<PathBuf>> {
+        let is_directory = |path: &&Path| {
+            path.as_os_str().as_bytes().ends_with(b"/") || *path != "-" && path.is_dir()
+        };
+        let Some(directory) = self.output().filter(is_directory) else {
+            return Ok(self.output().map(Path::to_owned));
+        };
+        let name = self
+            .key
+            .as_ref()
+            .rsplit(|byte| *byte == b'/')
+            .next()
+            .unwrap_or_default();
+        SafePath::new(name).context("name the output file")?;
+        TargetDirectory::open(directory)?;
+        Ok(Some(directory.join(OsStr::from_bytes(name))))
     }
 
     /// Returns the output of a download that has several files.
@@ -210,6 +240,8 @@ impl Get {
         let options = self.servers.directory_options().await?;
         self.fetch(options, |options| {
             if path.contains('*') {
+                let text = "--include cannot narrow a name with *: name the directory instead";
+                ensure!(self.include.is_empty(), ExitReason::Invalid(text.into()));
                 return model::select(&self.servers, repository, options);
             }
             let name = repository.to_string();
@@ -236,7 +268,7 @@ impl Get {
     ) -> Result<()> {
         let size = range.end.saturating_sub(range.start);
         let progress = Progress::new(format!("get {}", self.key), Some(size), self.quiet);
-        let destination = Destination::open(self.output())?;
+        let destination = Destination::open(self.output_file()?.as_deref())?;
         transfer::receive(pieces, destination.file()?, &destination, &progress).await?;
         destination.complete()?;
         progress.finish();
@@ -249,21 +281,21 @@ impl Get {
         mut options: DirectoryOptions,
         open: impl FnOnce(DirectoryOptions) -> Result<Source>,
     ) -> Result<()> {
-        for pattern in &self.include {
-            options = options.include(pattern);
-        }
-        for pattern in &self.exclude {
-            options = options.exclude(pattern);
+        options = directory::with_patterns(options, &self.include, &self.exclude);
+        if self.delete {
+            options = options.delete();
         }
         let label = format!("get {}", self.key);
         let progress = Arc::new(Progress::new(label, Some(0), self.quiet));
         let observed = Arc::downgrade(&progress);
+        let advice = if self.delete { "" } else { "; see --delete" };
         let options = options.on_event(move |event| match (observed.upgrade(), event) {
             (Some(progress), Event::Progress { done, total }) => progress.set(done, total),
-            (Some(progress), Event::Unlisted(error)) => progress.notice(format_args!(
-                "only the files that the save has recorded are fetched: {error}"
-            )),
-            _ => {}
+            (Some(progress), event @ Event::Retained(_)) => {
+                progress.notice(format_args!("{event}{advice}"));
+            }
+            (Some(progress), event) => progress.notice(event),
+            (None, _) => {}
         });
         open(options)?.fetch(self.directory()?).await?;
         if let Some(progress) = Arc::into_inner(progress) {

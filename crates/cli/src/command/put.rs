@@ -9,12 +9,12 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
-use infinicache_client::{Client, ErrorKind, Name, ObjectName};
+use infinicache_client::{Client, ErrorKind, Name, ObjectName, directory::DirectoryOptions};
 use infinicache_engine::Error;
 
 use crate::{
     connect::{self, Servers},
-    directory::{batch::Concurrency, source::SourceTree, upload::DirectoryUpload},
+    directory::{self, batch::Concurrency, source::SourceTree, upload::DirectoryUpload},
     exit::{self, ExitReason},
     key::Key,
     name::{self, Naming},
@@ -26,7 +26,7 @@ use crate::{
 
 const EXAMPLES: &str = "  \
   infinicache put s3://ckpt/step-1/model.pt ./model.pt
-  infinicache put s3://models/bert ./bert --jobs 16
+  infinicache put s3://models/bert ./bert --delete --exclude '*.log'
   infinicache put backup ./backup.tar --ttl 10m
   tar c photos | infinicache put photos - --nx";
 
@@ -50,6 +50,20 @@ pub struct Put {
     #[arg(long, short)]
     recursive: bool,
 
+    /// Of a directory, upload only the files that match one of these patterns
+    #[arg(long, value_name = "PATTERN")]
+    include: Vec<String>,
+
+    /// Of a directory, leave out the files that match this pattern
+    #[arg(long, value_name = "PATTERN")]
+    exclude: Vec<String>,
+
+    /// After all uploads have succeeded, delete the keys under NAME that the directory lacks, also at the origin
+    ///
+    /// This spares the files that these patterns, or those of the `get` that wrote the directory, leave out.
+    #[arg(long, conflicts_with_all = ["nx", "xx"])]
+    delete: bool,
+
     /// Skip symbolic links inside a directory instead of uploading their targets
     #[arg(long)]
     no_follow_symlinks: bool,
@@ -71,7 +85,7 @@ pub struct Put {
 /// What is uploaded.
 enum Input {
     File(File, Option<FileSnapshot>),
-    Directory(SourceTree),
+    Directory(Box<SourceTree>),
 }
 
 impl Put {
@@ -109,11 +123,21 @@ impl Put {
     fn input(&self) -> Result<Input> {
         let shown = self.file.display();
         if self.file.as_os_str() != "-" && self.file.is_dir() {
-            let tree = SourceTree::walk(&self.file, !self.no_follow_symlinks);
+            let refusal =
+                ExitReason::Invalid("--delete requires a prefix that is not empty".into());
+            ensure!(!self.delete || !self.key.as_ref().is_empty(), refusal);
+            let options =
+                directory::with_patterns(DirectoryOptions::default(), &self.include, &self.exclude);
+            let tree = SourceTree::walk(&self.file, !self.no_follow_symlinks, options);
             tree.skipped.iter().for_each(exit::notice);
-            return Ok(Input::Directory(tree));
+            return Ok(Input::Directory(Box::new(tree)));
         }
         ensure!(!self.recursive, "--recursive: {shown} is not a directory");
+        let text = format!("--delete, --include and --exclude: {shown} is not a directory");
+        ensure!(
+            !self.delete && self.include.is_empty() && self.exclude.is_empty(),
+            ExitReason::Invalid(text)
+        );
         let (file, snapshot) = open(&self.file).with_context(|| format!("cannot read {shown}"))?;
         Ok(Input::File(file, snapshot))
     }
@@ -214,6 +238,7 @@ impl Put {
                     options: self.options,
                     concurrency: self.concurrency,
                     may_be_evicted: !room.origins().has_origin(key.as_ref()),
+                    deletes: self.delete,
                     quiet: self.quiet,
                 };
                 return upload.run(store).await;

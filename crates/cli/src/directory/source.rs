@@ -8,8 +8,9 @@ use std::{
 };
 
 use anyhow::{Context, Error, Result};
+use infinicache_client::directory::{DirectoryOptions, UploadPlan};
 use rustix::fs::{Mode, OFlags};
-use walkdir::WalkDir;
+use walkdir::{DirEntry, WalkDir};
 
 use crate::key::escape;
 
@@ -31,6 +32,10 @@ pub struct SourceTree {
     pub root: PathBuf,
     /// The regular files, sorted by name within each directory.
     pub files: Vec<SourceFile>,
+    /// The paths of the empty directories, each with a slash at its end.
+    pub directories: Vec<Vec<u8>>,
+    /// What the upload makes obsolete.
+    pub plan: UploadPlan,
     /// One message for each entry that has no content to upload, such as a socket.
     pub skipped: Vec<String>,
     /// One error for each entry that could not be read, such as a dangling link.
@@ -38,30 +43,30 @@ pub struct SourceTree {
 }
 
 impl SourceTree {
-    /// Walks the tree under `root`. Symbolic links count as their targets if `follow_links` is set,
-    /// and are skipped otherwise.
-    pub fn walk(root: &Path, follow_links: bool) -> Self {
+    /// Walks the tree under `root`, and keeps what the patterns of `options` select. Symbolic links count as their
+    /// targets if `follow_links` is set, and are skipped otherwise.
+    pub fn walk(root: &Path, follow_links: bool, options: DirectoryOptions) -> Self {
         let mut tree = Self {
             root: root.into(),
+            plan: UploadPlan::new(root, options),
             ..Self::default()
         };
         let walk = WalkDir::new(root).min_depth(1).follow_links(follow_links);
         let mut walk = walk.sort_by_file_name().into_iter();
         while let Some(entry) = walk.next() {
             match entry.and_then(|entry| Ok((entry.metadata()?, entry))) {
-                Ok((metadata, entry)) if metadata.is_file() => {
-                    let relative = entry.path().strip_prefix(root);
-                    tree.files.push(SourceFile {
-                        relative: relative.expect("a walk stays under its root").into(),
-                        size: metadata.len(),
-                    });
-                }
                 Ok((metadata, entry)) if metadata.is_dir() => {
-                    // The walk finds loops only below the root.
-                    if entry.path_is_symlink() && contains(entry.path(), root) {
-                        tree.skip(entry.path(), LINK_TO_PARENT);
+                    if !tree.enter(&entry) {
                         walk.skip_current_dir();
                     }
+                }
+                Ok((_, entry)) if !tree.plan.selects(&tree.name_of(entry.path())) => {}
+                Ok((metadata, entry)) if metadata.is_file() => {
+                    tree.plan.add(&tree.name_of(entry.path()));
+                    tree.files.push(SourceFile {
+                        relative: tree.relative(entry.path()).into(),
+                        size: metadata.len(),
+                    });
                 }
                 Ok((metadata, entry)) if metadata.is_symlink() => {
                     tree.skip(entry.path(), "symbolic link");
@@ -69,7 +74,9 @@ impl SourceTree {
                 Ok((_, entry)) => tree.skip(entry.path(), "not a regular file"),
                 Err(error) => {
                     let path = error.path().unwrap_or(root).to_owned();
+                    let name = tree.name_of(&path);
                     match error.into_io_error() {
+                        Some(_) if tree.plan.excludes(&name) => tree.plan.skip(&name),
                         Some(error) => tree
                             .errors
                             .push(Error::new(error).context(unreadable(&path))),
@@ -82,7 +89,34 @@ impl SourceTree {
         tree
     }
 
+    /// Takes note of a directory, and returns whether its contents belong to the tree.
+    fn enter(&mut self, entry: &DirEntry) -> bool {
+        let path = entry.path();
+        let name = self.name_of(path) + "/";
+        // The walk finds loops only below the root.
+        if entry.path_is_symlink() && contains(path, &self.root) {
+            self.skip(path, LINK_TO_PARENT);
+            return false;
+        }
+        self.plan.read_record(path);
+        if self.plan.selects(&name) && path.read_dir().is_ok_and(|mut all| all.next().is_none()) {
+            self.plan.add(&name);
+            self.directories
+                .push([self.relative(path).as_os_str().as_bytes(), b"/"].concat());
+        }
+        !UploadPlan::is_record(&name)
+    }
+
+    fn relative<'a>(&self, path: &'a Path) -> &'a Path {
+        path.strip_prefix(&self.root).unwrap_or(path)
+    }
+
+    fn name_of(&self, path: &Path) -> String {
+        self.relative(path).to_string_lossy().into_owned()
+    }
+
     fn skip(&mut self, path: &Path, reason: &str) {
+        self.plan.skip(&self.name_of(path));
         let path = escape(path.as_os_str().as_bytes());
         self.skipped.push(format!("skipping {path}: {reason}"));
     }

@@ -2,12 +2,13 @@
 
 use std::{cell::Cell, mem, os::unix::ffi::OsStrExt, time::Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use tokio::task;
 
 use super::{
     batch::{Batch, Concurrency, with_retries},
+    obsolete,
     source::{self, SourceFile, SourceTree},
 };
 use crate::{
@@ -38,20 +39,31 @@ pub struct DirectoryUpload<'a> {
     pub concurrency: Concurrency,
     /// True if the files can be evicted, because they have no origin.
     pub may_be_evicted: bool,
+    /// True to delete the keys under the prefix that the directory lacks.
+    pub deletes: bool,
     /// True to print only failures.
     pub quiet: bool,
 }
 
 impl DirectoryUpload<'_> {
-    /// Uploads all files, and reports each one that fails.
+    /// Uploads all files, and reports each one that fails. If none does, it deletes what they have replaced.
     ///
     /// # Errors
     ///
     /// [`ExitReason::Incomplete`] if a file failed, or was evicted before the last one was stored.
     pub async fn run(&self, store: Store<'_>) -> Result<()> {
         let SourceTree { files, errors, .. } = self.tree;
+        ensure!(
+            !self.deletes || !self.tree.plan.is_incomplete(),
+            "--delete: an interrupted get has left the directory incomplete: run that again"
+        );
         if files.is_empty() && errors.is_empty() {
-            exit::notice("the directory has no files to upload");
+            // A wrong path or an empty mount must not empty the prefix.
+            ensure!(
+                !self.deletes,
+                "--delete: there are no files to upload, so it would delete everything"
+            );
+            exit::notice("the directory has no files to upload, or the patterns select none");
         }
         let size = files.iter().map(|file| file.size).sum();
         let progress = Progress::new(format!("put {}", self.prefix), Some(size), self.quiet);
@@ -105,7 +117,46 @@ impl DirectoryUpload<'_> {
             return Err(ExitReason::Incomplete { summary, status }.into());
         }
         progress.finish();
+        self.store_markers(store).await;
+        let plan = &self.tree.plan;
+        if self.deletes {
+            obsolete::delete(store, self.prefix, plan, true).await?;
+        } else if skipped == 0 && plan.may_replace() {
+            // An upload needs no permission to list, and goes on while an origin is down.
+            if let Err(error) = obsolete::delete(store, self.prefix, plan, false).await {
+                exit::notice(format_args!(
+                    "the weights of an earlier model may remain: {error:#}"
+                ));
+            }
+        }
         Ok(())
+    }
+
+    /// Stores an empty value for each empty directory, as S3 tools do. Not every origin can have one.
+    async fn store_markers(&self, store: Store<'_>) {
+        let key = |path: &Vec<u8>| Key::from_bytes([self.prefix.as_ref(), path].concat());
+        let markers = Vec::from_iter(
+            self.tree
+                .directories
+                .iter()
+                .map(|path| (key(path), Bytes::new())),
+        );
+        if markers.is_empty() || self.options.xx {
+            return;
+        }
+        let stored = store.send_many(markers, self.options).await;
+        for (path, _) in self
+            .tree
+            .directories
+            .iter()
+            .zip(stored)
+            .filter(|(_, stored)| stored.is_none())
+        {
+            exit::notice(format_args!(
+                "cannot store the empty directory {}",
+                key(path)
+            ));
+        }
     }
 
     /// Uploads small files together, and returns those that are neither stored nor `skipped`.

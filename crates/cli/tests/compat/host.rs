@@ -52,7 +52,7 @@ pub(crate) async fn start_plugin(kubelet: &Path, store: &Path) -> SocketAddr {
 }
 
 #[tokio::test]
-async fn released_directories_of_a_hub_are_current_and_can_be_updated() {
+async fn released_directories_of_a_hub_are_current() {
     for release in Release::with(ARCHIVE) {
         let archive = Archive::unpack(&release.path(ARCHIVE));
         let directory = archive.path("directories/hub");
@@ -65,15 +65,13 @@ async fn released_directories_of_a_hub_are_current_and_can_be_updated() {
             files_in(&directory)
         };
 
-        let mut expected = files_in(&directory);
+        let expected = files_in(&directory);
         let current = fetch(DirectoryOptions::default()).await;
         assert_eq!(current, expected, "{}", release.name);
 
-        // An update deletes only the files that it knows to be fetched.
-        let mut updated = fetch(DirectoryOptions::default().exclude("README.md")).await;
-        updated.remove(RECORD).unwrap();
-        expected.remove(RECORD).unwrap();
-        expected.remove("README.md").unwrap();
+        // The record makes these the source's files, which other patterns keep without a word.
+        let options = DirectoryOptions::default().exclude("README.md");
+        let updated = fetch(options.on_event(|event| panic!("{event}"))).await;
         assert_eq!(updated, expected, "{}", release.name);
     }
 }

@@ -144,7 +144,7 @@ struct PrefixEntry {
 
 impl ObjectList {
     /// Returns `None` if a key or a time is invalid, or the token is missing.
-    pub(super) fn into_page(self) -> Option<ObjectPage> {
+    pub(super) fn into_page(self, is_exhaustive: bool) -> Option<ObjectPage> {
         let decode = |text: &str| Some(percent_decode_str(text).decode_utf8().ok()?.into_owned());
         let objects = self.contents.into_iter().map(|it| {
             Some(ObjectInfo {
@@ -162,6 +162,7 @@ impl ObjectList {
             objects: objects.collect::<Option<_>>()?,
             prefixes: prefixes.collect::<Option<_>>()?,
             next_token: self.next_continuation_token,
+            is_exhaustive,
         })
     }
 }

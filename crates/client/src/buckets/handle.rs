@@ -5,7 +5,7 @@ use std::sync::Arc;
 use http::Method;
 use infinicache_remote::NodeLinks;
 use infinicache_sigv4::IN_PATH;
-use infinicache_wire::write_back::ORDER_HEADER;
+use infinicache_wire::{s3_direct::EXHAUSTIVE, write_back::ORDER_HEADER};
 use percent_encoding::utf8_percent_encode;
 use quick_xml::escape::escape;
 
@@ -268,8 +268,9 @@ impl Bucket {
         for (name, value) in &options.parameters {
             request = request.parameter(name, value);
         }
-        let list: ObjectList = documents::parse(&self.gateways.query(&request).await?.1)?;
-        list.into_page()
+        let (headers, body) = self.gateways.query(&request).await?;
+        let list: ObjectList = documents::parse(&body)?;
+        list.into_page(headers.contains_key(EXHAUSTIVE))
             .ok_or_else(|| Error::invalid_response("the listing is malformed"))
     }
 

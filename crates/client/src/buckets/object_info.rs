@@ -35,6 +35,8 @@ pub struct ObjectPage {
     pub prefixes: Vec<String>,
     /// The [token](crate::ListOptions::token) for the next page, unless this is the last.
     pub next_token: Option<String>,
+    /// True if the gateway has said that no object is missing because of an eviction.
+    pub(crate) is_exhaustive: bool,
 }
 
 /// The bytes that a client has read, including the gaps between nearby ranges.

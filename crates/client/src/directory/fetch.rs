@@ -1,8 +1,9 @@
 //! Brings a directory up to date with its source.
 
 use std::{
+    collections::{BTreeMap, BTreeSet},
     convert::Infallible,
-    path::{Path, PathBuf},
+    path::Path,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -10,17 +11,22 @@ use std::{
     time::Duration,
 };
 
-use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
+use futures_util::FutureExt;
 use infinicache_host::{backoff::Backoff, boxed, clock, random, task};
 use tokio::time;
 
 use super::{
-    destination::{self, Survey},
-    fill::{PROGRESS_INTERVAL, cannot},
-    manifest::{Manifest, total_size},
+    adoption,
+    fill::{PROGRESS_INTERVAL, Target},
+    install::install,
+    manifest::{FileEntry, Manifest, total_size},
     options::{DirectoryOptions, Event},
+    plan::{self, Goal, Plan},
+    record::Record,
     source::Source,
-    workspace::{Attempt, Heartbeat, Workspace},
+    tree::{Found, cannot},
+    weights::Weights,
+    workspace::{self, Attempt, Heartbeat, Workspace},
 };
 use crate::{
     buckets::handle::BucketClient,
@@ -35,9 +41,6 @@ const RESTART_DELAY: Backoff =
     Backoff::new(Duration::from_millis(100), Duration::from_secs(2)).with_jitter();
 
 const LOCK_DELAY: Backoff = Backoff::new(Duration::from_millis(5), PROGRESS_INTERVAL);
-
-/// The number of files that are synced concurrently, so that they share the commits of the file system's journal.
-const CONCURRENT_SYNCS: usize = 16;
 
 impl BucketClient {
     /// Makes `path` a directory with the files of `source`, and returns their description.
@@ -61,20 +64,26 @@ struct Progress {
     total: AtomicU64,
 }
 
+/// The files that changed while they were fetched, by name, each as it was then read.
+type Followed = BTreeMap<String, FileEntry>;
+
 impl Source {
-    /// Makes `path` a directory with the files that [`Self::resolve`] returns.
+    /// Gives the directory `path` the files that [`Self::resolve`] returns, and brings those that earlier calls have
+    /// fetched from this source to the same version.
     ///
-    /// The directory appears or changes in one step, so it is never partial or mixed, whatever ends the call. Only
-    /// files that it lacks are fetched, and only by one of the callers that name it concurrently.
+    /// A new directory appears in one step. An existing one changes in place, once all files have arrived. It never
+    /// has files of two versions, whatever ends the call, and the next call finishes the work. Only files that it lacks
+    /// are fetched, and only by one of the callers that name it concurrently.
     ///
-    /// `path` must be absent, empty, or the result of an earlier call, and its parent must be writable. Files that
-    /// others have added or changed there are kept. The hidden file `.infinicache.json` tells them apart.
+    /// Files that others have added or changed there are kept. The hidden file `.infinicache.json` tells them apart.
+    /// A fetched file is removed once its source no longer has it, unless it may only have been
+    /// [evicted](DirectoryOptions::delete).
     ///
     /// # Errors
     ///
     /// Fails like [`Self::resolve`], even if the directory is current. Returns [`ErrorKind::InvalidInput`] if a name
-    /// would leave the directory or `path` is a mount point, and [`ErrorKind::Io`] if the disk is full or a file that
-    /// something else has written is in the way.
+    /// would leave the directory, and [`ErrorKind::Io`] if the disk is full, or a file of the user or of another source
+    /// is in the way.
     pub async fn fetch(&self, path: &Path) -> Result<Manifest, Error> {
         let mut backoff = RESTART_DELAY;
         loop {
@@ -92,47 +101,100 @@ impl Source {
 
     #[boxed]
     async fn fetch_once(&self, path: &Path) -> Result<Manifest, Error> {
-        // The survey comes first, so that any version that appears later is noticed as a change.
-        // It fails if another caller replaces the directory meanwhile, so only a later one may refuse.
-        let before = survey(path.to_owned()).await.ok();
-        let manifest = self.resolve_whole().await?;
+        let (goal, record) = self.choose_goal(path, &Followed::new()).await?;
         // A current copy needs no lock, and so may be on a read-only volume.
-        if before.as_ref().is_some_and(|it| it.is_current(&manifest)) {
-            return Ok(manifest);
+        if let Some(plan) = if_current(&goal, Plan::is_empty).await {
+            return Ok(self.finish(goal, &plan));
         }
-        let path = path.to_owned();
-        let destination = blocking(move || {
-            let destination = destination::locate(&path)?;
-            destination::check_replaceable(&destination)?;
-            Ok(destination)
-        });
-        let workspace = Arc::new(self.lock(destination.await?).await?);
+        let workspace = match self.lock(path).await {
+            Ok(workspace) => Arc::new(workspace),
+            // The directory may be read-only, or another user may have just created it.
+            Err(error) => {
+                let plan = if_current(&goal, Plan::keeps_files).await.ok_or(error)?;
+                return Ok(self.finish(goal, &plan));
+            }
+        };
         let progress = Progress::default();
         let result = tokio::select! {
             biased;
-            result = self.replace(&workspace, before, manifest, &progress) => result,
+            result = self.update(&workspace, goal, record, &progress) => result,
             never = beat(&workspace, &progress) => match never {},
         };
         // Deleting a terabyte takes a while.
-        let _ = task::spawn_blocking(move || drop(workspace)).await;
-        result
+        let release = move || workspace.is_lost();
+        match (result, task::spawn_blocking(release).await) {
+            (Err(error), Ok(true)) => Err(error.with_kind(ErrorKind::PreconditionFailed)),
+            (result, _) => result,
+        }
     }
 
-    /// Resolves, and refuses a source that cannot become a complete directory.
-    async fn resolve_whole(&self) -> Result<Manifest, Error> {
-        let manifest = self.resolve().await?;
-        manifest.check()?;
-        Ok(manifest)
+    /// Returns what the directory is to have, and its record from before the source was asked.
+    #[boxed]
+    async fn choose_goal(
+        &self,
+        path: &Path,
+        followed: &Followed,
+    ) -> Result<(Arc<Goal>, Record), Error> {
+        let source = self.clone();
+        let destination = path.to_owned();
+        let survey = move || {
+            let (tree, record) = plan::open(&destination)?;
+            let mut earlier = BTreeSet::new();
+            let Some(mut tree) = tree else {
+                return Ok((record, earlier, adoption::Downloads::new()));
+            };
+            let id = source.id();
+            let is_unfinished = record.unfinished.contains(&id);
+            for (name, written) in &record.files {
+                // A file that the user has deleted comes back only if the patterns select it.
+                if written.source == id
+                    && (!source.patterns().selects(name) || Weights::parse(name).is_some())
+                    && (is_unfinished || !matches!(tree.look(name), Ok(Found::Nothing)))
+                {
+                    earlier.insert(name.clone());
+                }
+            }
+            let downloads = adoption::downloads(&mut tree, &record, &id);
+            Ok((record, earlier, downloads))
+        };
+        let (record, mut earlier, downloads) = blocking(survey).await?;
+        let mut adopted = BTreeMap::new();
+        for (commit, files) in downloads {
+            // The records of `hf download` do not name their repository.
+            if self.has_commit(&commit).await? {
+                earlier.extend(files.keys().cloned());
+                adopted.extend(files);
+            }
+        }
+        let mut resolved = self.resolve_with(&earlier).await?;
+        resolved.manifest.check()?;
+        for file in &mut resolved.manifest.files {
+            if let Some(latest) = followed.get(&file.name).filter(|_| file.is_ordinary()) {
+                file.clone_from(latest);
+            }
+        }
+        let mut goal = Goal {
+            destination: path.to_owned(),
+            manifest: resolved.manifest,
+            patterns: self.patterns().clone(),
+            earlier,
+            adopted,
+            may_remove: resolved.may_remove,
+        };
+        if !goal.adopted.is_empty() {
+            goal = blocking(move || adoption::verify(&mut goal).map(|()| goal)).await?;
+        }
+        Ok((Arc::new(goal), record))
     }
 
     /// Waits for the lock for as long as its holder runs. That has its own deadlines.
-    async fn lock(&self, destination: PathBuf) -> Result<Workspace, Error> {
+    async fn lock(&self, destination: &Path) -> Result<Workspace, Error> {
         let mut last = Heartbeat::default();
         let mut heard_at = clock::now();
         let mut backoff = LOCK_DELAY;
         loop {
-            let path = destination.clone();
-            let attempt = move || Workspace::try_lock(&path).map_err(cannot("write beside", &path));
+            let path = destination.to_owned();
+            let attempt = move || Workspace::try_lock(&path).map_err(cannot("write to", &path));
             let heartbeat = match blocking(attempt).await? {
                 Attempt::Locked(workspace) => return Ok(workspace),
                 Attempt::Busy(heartbeat) => heartbeat,
@@ -150,54 +212,151 @@ impl Source {
         }
     }
 
-    async fn replace(
+    /// Fetches what the directory lacks, and installs it. `record` is the one with which `goal` was chosen.
+    #[boxed]
+    async fn update(
         &self,
         workspace: &Arc<Workspace>,
-        before: Option<Survey>,
-        mut manifest: Manifest,
+        mut goal: Arc<Goal>,
+        mut record: Record,
         progress: &Progress,
     ) -> Result<Manifest, Error> {
-        let clear = |workspace: &Workspace| {
-            let cleared = workspace.clear();
-            cleared.map_err(cannot("delete", &workspace.staging()))
-        };
-        in_workspace(workspace, clear).await?;
-        let survey = survey(workspace.destination().to_owned()).await?;
-        // Another caller may have published a version that is newer than the manifest.
-        if !survey.is_current(&manifest) && before.as_ref() != Some(&survey) {
-            manifest = self.resolve_whole().await?;
+        let path = goal.destination.clone();
+        let mut followed = Followed::new();
+        let mut listings = 0;
+        // Each round makes progress, unless others keep changing the directory.
+        for _ in 0..4 * RESTARTS {
+            let planned = goal.clone();
+            let step = move |workspace: &Workspace| {
+                let step = Step::take(workspace, &planned, &record)?;
+                Ok((step, record))
+            };
+            let step = in_workspace(workspace, step).await?;
+            record = step.1;
+            let needed = match step.0 {
+                Step::Done(plan) => return Ok(self.finish(goal, &plan)),
+                Step::Fetch(needed) => needed,
+                Step::Resolve => {
+                    (goal, record) = self.choose_goal(&path, &followed).await?;
+                    continue;
+                }
+            };
+            progress.done.store(0, Relaxed);
+            progress.total.store(total_size(&needed), Relaxed);
+            let target = Target::Workspace(workspace.clone());
+            let changed = self
+                .fill_target(&needed, target, progress.done.clone())
+                .await?;
+            if changed.is_empty() {
+                continue;
+            }
+            followed.extend(changed.into_iter().map(|file| (file.name.clone(), file)));
+            listings += 1;
+            // Files that were read earlier may have changed with these, as during an upload of a new model.
+            if listings < RESTARTS {
+                (goal, record) = self.choose_goal(&path, &followed).await?;
+            } else {
+                for file in &mut Arc::make_mut(&mut goal).manifest.files {
+                    followed
+                        .get(&file.name)
+                        .inspect(|latest| file.clone_from(latest));
+                }
+            }
         }
-        if survey.is_current(&manifest) {
-            return Ok(manifest);
-        }
-
-        let manifest = Arc::new(manifest);
-        let staged = manifest.clone();
-        let stage = move |workspace: &Workspace| destination::stage(workspace, &survey, &staged);
-        let needed = in_workspace(workspace, stage).await?;
-        progress.total.store(total_size(&needed), Relaxed);
-        let staging = workspace.staging();
-        self.fill_counting(&needed, &staging, progress.done.clone())
-            .await?;
-        let seals = stream::iter(needed).map(|file| {
-            let path = staging.join(file.name);
-            let seal =
-                move |_: &Workspace| destination::seal(&path).map_err(cannot("write", &path));
-            in_workspace(workspace, seal)
-        });
-        let seals = seals.buffer_unordered(CONCURRENT_SYNCS).try_collect::<()>();
-        seals.boxed().await?;
-
-        let published = manifest.clone();
-        let publish = move |workspace: &Workspace| {
-            destination::publish(workspace, &published)?;
-            // This deletes the old version while the heartbeat still runs. If it fails, the next caller tries.
-            let _ = workspace.clear();
-            Ok(())
-        };
-        in_workspace(workspace, publish).await?;
-        Ok(Arc::unwrap_or_clone(manifest))
+        Err(changing(&goal))
     }
+
+    /// Reports what has happened to the files, and returns those that the patterns select.
+    fn finish(&self, goal: Arc<Goal>, plan: &Plan) -> Manifest {
+        for (names, event) in [
+            (&plan.removed, Event::Removed(&plan.removed)),
+            (&plan.edited, Event::Edited(&plan.edited)),
+            (&plan.retained, Event::Retained(&plan.retained)),
+        ] {
+            if !names.is_empty() {
+                self.report(event);
+            }
+        }
+        let mut manifest = Arc::unwrap_or_clone(goal).manifest;
+        manifest
+            .files
+            .retain(|file| self.patterns().selects(&file.name));
+        manifest
+    }
+}
+
+/// What an update needs next.
+enum Step {
+    /// Nothing: this plan has been carried out.
+    Done(Box<Plan>),
+    /// These files, in the workspace.
+    Fetch(Vec<FileEntry>),
+    /// Another goal, because the record has changed.
+    Resolve,
+}
+
+impl Step {
+    /// Does what needs no request. It plans anew each time, because others may change the directory during a fill.
+    fn take(workspace: &Workspace, goal: &Goal, record: &Record) -> Result<Self, Error> {
+        // Another caller may have installed a version that is newer than the goal.
+        let is_outdated = plan::open(&goal.destination)?.1 != *record;
+        let plan = match Plan::new(goal) {
+            Ok(plan) if plan.is_empty() => plan,
+            _ if workspace.is_beside && workspace.destination.exists() => {
+                return Err(changing(goal));
+            }
+            _ if is_outdated => return Ok(Self::Resolve),
+            plan => plan?,
+        };
+        if !plan.lookalikes.is_empty() {
+            // They come first, because they may lead to a refusal. A hub's files have a hash to compare with.
+            let compared = plan.lookalikes.iter().filter(|file| !file.is_of_hub());
+            let needed = Vec::from_iter(
+                compared
+                    .filter(|file| workspace.complete(file).is_none())
+                    .cloned(),
+            );
+            if !needed.is_empty() {
+                return Ok(Self::Fetch(needed));
+            }
+            adoption::examine(workspace, plan)?;
+            return Ok(Self::Resolve);
+        }
+        let needed = workspace.prepare(&plan.arrivals)?;
+        if !needed.is_empty() {
+            return Ok(Self::Fetch(needed));
+        }
+        if !plan.is_empty() {
+            install(workspace, goal, &plan)?;
+            // A host that does not see the lock may have installed its own files meanwhile.
+            if !workspace.is_beside && !Plan::new(goal)?.is_empty() {
+                return Ok(Self::Resolve);
+            }
+        }
+        workspace.clear(|_, _| true);
+        Ok(Self::Done(Box::new(plan)))
+    }
+}
+
+/// Returns the plan of a directory that needs no change, as `is_current` judges.
+async fn if_current(goal: &Arc<Goal>, is_current: fn(&Plan) -> bool) -> Option<Plan> {
+    let goal = goal.clone();
+    let look = move || {
+        // A refusal may come from the update of another caller, so only one under the lock counts.
+        let plan = Plan::new(&goal).ok().filter(is_current)?;
+        // The files of that update would look edited.
+        if !plan.edited.is_empty() && Plan::new(&goal).ok()?.record != plan.record {
+            return None;
+        }
+        workspace::tidy(&goal.destination);
+        Some(plan)
+    };
+    task::spawn_blocking(look).await.ok()?
+}
+
+fn changing(goal: &Goal) -> Error {
+    let text = format!("something else is changing {:?}", goal.destination);
+    Error::new(ErrorKind::PreconditionFailed, text)
 }
 
 async fn beat(workspace: &Arc<Workspace>, progress: &Progress) -> Infallible {
@@ -213,10 +372,6 @@ async fn beat(workspace: &Arc<Workspace>, progress: &Progress) -> Infallible {
             total: progress.total.load(Relaxed),
         });
     }
-}
-
-async fn survey(path: PathBuf) -> Result<Survey, Error> {
-    blocking(move || Survey::of(&path)).await
 }
 
 /// Runs a blocking step, which keeps the lock until it ends, even after a cancellation.

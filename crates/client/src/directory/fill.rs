@@ -8,7 +8,6 @@
 
 use std::{
     fs::File,
-    io,
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
     sync::{
@@ -23,15 +22,15 @@ use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use infinicache_host::{boxed, task};
 use infinicache_wire::s3_direct::MAX_INLINE_BYTES;
 use parking_lot::Mutex;
-use sha1::Sha1;
-use sha2::Sha256;
 use tokio::{sync::Semaphore, time};
 
 use super::{
+    digest,
     manifest::{Digest, FileEntry, total_size},
     options::Event,
-    saves::SAVED_BY,
     source::Source,
+    tree::cannot,
+    workspace::Workspace,
 };
 use crate::{
     buckets::{
@@ -62,11 +61,44 @@ const LARGE_FILES: usize = load::WINDOW;
 /// The size up to which a file does not wait for a buffer.
 const SMALL_BYTES: u64 = 1 << 20;
 
+/// The number of files that are synced concurrently, so that they share the commits of the file system's journal.
+const CONCURRENT_SYNCS: usize = 16;
+
+/// How often a file that belongs to no save is read again because it has changed.
+const REREADS: usize = 5;
+
 pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The place and the versions that a fill writes.
+pub(super) enum Target {
+    /// Existing files in this directory get their listed versions.
+    Listed(PathBuf),
+    /// The same, but an [ordinary](FileEntry::is_ordinary) file that has changed gets its latest version.
+    Latest(PathBuf),
+    /// Like the last, with new files that become complete one by one.
+    Workspace(Arc<Workspace>),
+}
+
+impl Target {
+    /// Opens the empty file for `name`. It blocks.
+    fn open(&self, name: &str) -> Result<File, Error> {
+        let file = match self {
+            Self::Listed(directory) | Self::Latest(directory) => File::options()
+                .read(true)
+                .write(true)
+                .open(directory.join(name)),
+            Self::Workspace(workspace) => workspace.create(name),
+        };
+        file.map_err(cannot("open", name))
+    }
+}
 
 /// The limits and buffers that the files of one fill share.
 struct Fill {
     source: Source,
+    target: Target,
+    /// The files that were read in another version than their listed one.
+    changed: Mutex<Vec<FileEntry>>,
     done: Arc<AtomicU64>,
     large_files: Semaphore,
     /// The concurrent pieces of one file. Without this limit, the first would take all buffers.
@@ -79,7 +111,6 @@ struct Fill {
 struct Transfer {
     fill: Arc<Fill>,
     entry: FileEntry,
-    path: PathBuf,
     file: File,
     /// Held during a write. A second writer would spin on the kernel's lock of the file.
     writing: tokio::sync::Mutex<()>,
@@ -98,24 +129,40 @@ impl Source {
     /// Returns [`ErrorKind::PreconditionFailed`] if a file has changed since it was listed, and [`ErrorKind::Io`] if
     /// it cannot be written. After an error or a cancellation, any of the files may be incomplete.
     pub async fn fill(&self, files: &[FileEntry], directory: &Path) -> Result<(), Error> {
-        let done = Arc::new(AtomicU64::new(0));
-        self.fill_counting(files, directory, done).await
+        let target = Target::Listed(directory.to_owned());
+        self.fill_target(files, target, Arc::default())
+            .await
+            .map(drop)
     }
 
-    /// Like [`Self::fill`], and adds the written bytes to `done`.
+    /// Like [`Self::fill`], but a bucket's file that belongs to no save, such as a log, may get a later version.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::fill`].
+    pub async fn fill_latest(&self, files: &[FileEntry], directory: &Path) -> Result<(), Error> {
+        let target = Target::Latest(directory.to_owned());
+        self.fill_target(files, target, Arc::default())
+            .await
+            .map(drop)
+    }
+
+    /// Writes `files`, and adds the written bytes to `done`. Returns those that it has read in a later version.
     #[boxed]
-    pub(super) async fn fill_counting(
+    pub(super) async fn fill_target(
         &self,
         files: &[FileEntry],
-        directory: &Path,
+        target: Target,
         done: Arc<AtomicU64>,
-    ) -> Result<(), Error> {
+    ) -> Result<Vec<FileEntry>, Error> {
         files.iter().try_for_each(FileEntry::check_name)?;
         let cores = task::cores().map_or(1, usize::from);
         let buffers = (2 * cores).clamp(LARGE_FILES, MAX_BUFFERS);
         let large_files = files.iter().filter(|file| file.size > PIECE_BYTES).count();
         let fill = Arc::new(Fill {
             source: self.clone(),
+            target,
+            changed: Mutex::default(),
             done,
             large_files: Semaphore::new(LARGE_FILES),
             pieces_per_file: buffers.div_ceil(large_files.clamp(1, LARGE_FILES)).max(2),
@@ -124,36 +171,41 @@ impl Source {
         });
         let total = total_size(files);
         let report = || {
-            let done = fill.done.load(Relaxed);
+            let done = fill.done.load(Relaxed).min(total);
             self.report(Event::Progress { done, total });
         };
         let (batches, singles) = self.plan_batches(files);
         let batches = stream::iter(batches).map(|batch: Vec<usize>| {
             let entries = batch.into_iter().map(|index| files[index].clone());
-            in_task(
-                fill.clone()
-                    .write_batch(entries.collect(), directory.to_owned()),
-            )
+            in_task(fill.clone().write_batch(entries.collect()))
         });
-        let undelivered = batches
+        let batched = batches
             .buffer_unordered(CONCURRENT_BATCHES)
-            .map_ok(|entries| stream::iter(entries).map(Ok))
+            .map_ok(|states| stream::iter(states).map(Ok))
             .try_flatten();
-        let singles = stream::iter(singles).map(|index: usize| Ok(files[index].clone()));
-        let transfers = stream::select(singles, undelivered)
-            .boxed()
-            .map_ok(|entry: FileEntry| {
-                let path = directory.join(&entry.name);
-                in_task(Transfer::run(fill.clone(), entry, path))
-            });
-        let mut transfers = transfers
+        let singles =
+            stream::iter(singles).map(|index: usize| Ok(State::Empty(files[index].clone())));
+        let transfers = stream::select(singles, batched).boxed().map_ok(|state| {
+            let fill = fill.clone();
+            async move {
+                match state {
+                    State::Empty(entry) => in_task(fill.transfer(entry)).await,
+                    State::Written(entry) => Ok(entry),
+                }
+            }
+        });
+        let seals = transfers
             .try_buffer_unordered(OPEN_FILES)
+            .boxed()
+            .map_ok(|entry| fill.clone().seal(entry));
+        let mut seals = seals
+            .try_buffer_unordered(CONCURRENT_SYNCS)
             .try_collect::<()>();
         loop {
             report();
-            if let Ok(result) = time::timeout(PROGRESS_INTERVAL, &mut transfers).await {
+            if let Ok(result) = time::timeout(PROGRESS_INTERVAL, &mut seals).await {
                 report();
-                return result;
+                return result.map(|()| std::mem::take(&mut *fill.changed.lock()));
             }
         }
     }
@@ -172,15 +224,17 @@ impl Source {
     }
 }
 
+/// A file after the batches.
+enum State {
+    Empty(FileEntry),
+    Written(FileEntry),
+}
+
 impl Fill {
-    /// Writes the files of one batch, and returns those that it has not delivered.
-    async fn write_batch(
-        self: Arc<Self>,
-        entries: Vec<FileEntry>,
-        directory: PathBuf,
-    ) -> Result<Vec<FileEntry>, Error> {
+    /// Writes those files of one batch that it delivers.
+    async fn write_batch(self: Arc<Self>, entries: Vec<FileEntry>) -> Result<Vec<State>, Error> {
         if self.source.is_on_fallback() {
-            return Ok(entries);
+            return Ok(entries.into_iter().map(State::Empty).collect());
         }
         let (bucket, _) = self.source.locate(&entries[0].path);
         let mut versions = Vec::new();
@@ -190,52 +244,96 @@ impl Fill {
         }
         let contents = bucket.try_get_many(&versions).await;
         let mut delivered = Vec::new();
-        let mut undelivered = Vec::new();
+        let mut states = Vec::new();
         for (entry, bytes) in entries.into_iter().zip(contents) {
             match bytes {
                 Some(bytes) if bytes.len() as u64 == entry.size => {
-                    delivered.push((directory.join(&entry.name), bytes));
+                    delivered.push((entry.name.clone(), bytes));
+                    states.push(State::Written(entry));
                 }
-                _ => undelivered.push(entry),
+                _ => states.push(State::Empty(entry)),
             }
         }
         for files in delivered.chunks(OPEN_FILES_PER_BATCH) {
-            self.done
-                .fetch_add(write_files(files.to_vec()).await?, Relaxed);
+            self.clone().write_files(files.to_vec()).await?;
         }
-        Ok(undelivered)
+        Ok(states)
+    }
+
+    /// Writes whole files.
+    async fn write_files(self: Arc<Self>, files: Vec<(String, Bytes)>) -> Result<(), Error> {
+        // A separate step, because after a cancellation the paths may belong to another fill.
+        let fill = self.clone();
+        let opening = blocking(move || {
+            let opened = files
+                .into_iter()
+                .map(|(name, bytes)| Ok((fill.target.open(&name)?, name, bytes)));
+            opened.collect::<Result<Vec<_>, Error>>()
+        });
+        let files = opening.await?;
+        let writing = blocking(move || {
+            for (file, name, bytes) in files {
+                file.write_all_at(&bytes, 0)
+                    .map_err(cannot("write", name))?;
+                self.done.fetch_add(bytes.len() as u64, Relaxed);
+            }
+            Ok(())
+        });
+        writing.await
+    }
+
+    /// Writes one file, and returns the version that it has.
+    async fn transfer(self: Arc<Self>, mut entry: FileEntry) -> Result<FileEntry, Error> {
+        let mut result = Transfer::run(self.clone(), entry.clone()).await;
+        let source = &self.source;
+        let follows = entry.is_ordinary() && !matches!(self.target, Target::Listed(_));
+        for _ in 0..REREADS {
+            let has_changed = result
+                .as_ref()
+                .is_err_and(|it| it.kind() == ErrorKind::PreconditionFailed);
+            if !has_changed || !follows || source.is_on_fallback() {
+                break;
+            }
+            // A log can change between any two requests, so one request chooses its version and reads it.
+            let (bucket, key) = source.locate(&entry.path);
+            let reading = bucket.get_range(key, None, ..PIECE_BYTES).await;
+            let (bytes, info) = reading.map_err(|error| source.about(&entry, error))?;
+            entry = FileEntry::new(&entry.name, entry.path.clone(), info.size, info.etag);
+            let fill = self.clone();
+            let name = entry.name.clone();
+            blocking(move || {
+                fill.target
+                    .open(&name)?
+                    .set_len(0)
+                    .map_err(cannot("write", name))
+            })
+            .await?;
+            result = if bytes.len() as u64 == entry.size {
+                self.clone()
+                    .write_files(vec![(entry.name.clone(), bytes)])
+                    .await
+            } else {
+                Transfer::run(self.clone(), entry.clone()).await
+            };
+            self.changed
+                .lock()
+                .extend(result.is_ok().then(|| entry.clone()));
+        }
+        result.map(|()| entry)
+    }
+
+    /// Makes a written file of a workspace complete.
+    async fn seal(self: Arc<Self>, entry: FileEntry) -> Result<(), Error> {
+        let Target::Workspace(workspace) = &self.target else {
+            return Ok(());
+        };
+        let workspace = workspace.clone();
+        blocking(move || workspace.seal(&entry).map_err(cannot("write", &entry.name))).await
     }
 }
 
-/// Writes whole files, and returns their total size.
-async fn write_files(files: Vec<(PathBuf, Bytes)>) -> Result<u64, Error> {
-    // A separate step, because after a cancellation the paths may belong to another fill.
-    let opening = blocking(move || {
-        let opened = files
-            .into_iter()
-            .map(|(path, bytes)| Ok((open(&path)?, path, bytes)));
-        opened.collect::<Result<Vec<_>, Error>>()
-    });
-    let files = opening.await?;
-    let writing = blocking(move || {
-        let mut total = 0;
-        for (file, path, bytes) in files {
-            file.write_all_at(&bytes, 0)
-                .map_err(cannot("write", &path))?;
-            total += bytes.len() as u64;
-        }
-        Ok(total)
-    });
-    writing.await
-}
-
-fn open(path: &Path) -> Result<File, Error> {
-    let file = File::options().read(true).write(true).open(path);
-    file.map_err(cannot("open", path))
-}
-
 impl Transfer {
-    async fn run(fill: Arc<Fill>, entry: FileEntry, path: PathBuf) -> Result<(), Error> {
+    async fn run(fill: Arc<Fill>, entry: FileEntry) -> Result<(), Error> {
         let is_large = entry.size > PIECE_BYTES;
         let mut permit = None;
         let mut reader = None;
@@ -244,12 +342,12 @@ impl Transfer {
             reader = open_reader(&fill.source, &entry).await?;
         }
         // This step writes nothing, so it is harmless if it outlives a cancellation and the directory's lock.
-        let opened = path.clone();
-        let file = blocking(move || open(&opened)).await?;
+        let opener = fill.clone();
+        let name = entry.name.clone();
+        let file = blocking(move || opener.target.open(&name)).await?;
         let transfer = Arc::new(Self {
             fill: fill.clone(),
             entry,
-            path,
             file,
             writing: tokio::sync::Mutex::default(),
             reader,
@@ -291,7 +389,7 @@ impl Transfer {
         let transfer = self.clone();
         let write = move || {
             let written = transfer.file.write_all_at(&buffer[..length], offset);
-            written.map_err(cannot("write", &transfer.path))?;
+            written.map_err(cannot("write", &transfer.entry.name))?;
             Ok(buffer)
         };
         let writing = self.writing.lock().await;
@@ -320,7 +418,8 @@ impl Transfer {
             match result {
                 Ok(info) if info.size != entry.size => return Err(source.changed(entry)),
                 Ok(info) => {
-                    let is_marked = info.metadata.contains_key(SAVED_BY);
+                    let saves = entry.other_saves.as_ref();
+                    let is_marked = saves.is_some_and(|it| it.has_written(&info.metadata));
                     self.is_marked_as_saved.fetch_or(is_marked, Relaxed);
                     return Ok(());
                 }
@@ -352,31 +451,15 @@ impl Transfer {
             _ => return Ok(()),
         };
         let transfer = self.clone();
-        let hashing = blocking(move || match transfer.entry.digest {
-            Some(Digest::GitBlob(_)) => {
-                transfer.hash::<Sha1>(&format!("blob {}\0", transfer.entry.size))
-            }
-            _ => transfer.hash::<Sha256>(""),
+        let expected = expected.clone();
+        let hashing = blocking(move || {
+            let FileEntry { name, size, .. } = &transfer.entry;
+            digest::matches(&transfer.file, *size, &expected).map_err(cannot("read", name))
         });
-        if hashing.await? == *expected {
+        if hashing.await? {
             return Ok(());
         }
         Err(Error::new(kind, format!("{:?} {problem}", self.entry.name)))
-    }
-
-    fn hash<H: sha2::Digest>(&self, header: &str) -> Result<String, Error> {
-        let mut hasher = H::new();
-        hasher.update(header);
-        let size = self.entry.size;
-        let mut buffer = vec![0; size.min(SMALL_BYTES) as usize];
-        for offset in (0..size).step_by(SMALL_BYTES as usize) {
-            let piece = &mut buffer[..(size - offset).min(SMALL_BYTES) as usize];
-            let read = self.file.read_exact_at(piece, offset);
-            read.map_err(cannot("read", &self.path))?;
-            hasher.update(piece);
-        }
-        let hash = hasher.finalize();
-        Ok(hash.iter().map(|byte| format!("{byte:02x}")).collect())
     }
 }
 
@@ -395,9 +478,4 @@ async fn open_reader(source: &Source, entry: &FileEntry) -> Result<Option<Object
     };
     let whole = Vec::from_iter(Some(0..entry.size));
     Ok(Some(bucket.reader(key, &etag, whole)))
-}
-
-/// Returns the conversion of an error that has prevented `action` on `path`.
-pub(super) fn cannot(action: &str, path: &Path) -> impl FnOnce(io::Error) -> Error {
-    move |source| Error::with_source(ErrorKind::Io, format!("cannot {action} {path:?}"), source)
 }

@@ -3,7 +3,6 @@
 use std::{
     collections::BTreeMap,
     path::{Component, Path},
-    time::UNIX_EPOCH,
 };
 
 use infinicache_wire::ports::Ports;
@@ -12,11 +11,14 @@ use super::{
     manifest::FileEntry,
     name::{Name, is_relative_path},
     patterns::{Pattern, Patterns},
-    saves::{CommitFile, INDEX, Listed, Listing, MANIFEST},
+    record::{Record, is_reserved},
+    saves::{CommitFile, INDEX, Listing, MANIFEST},
+    weights::Weights,
 };
 use crate::address::site::Site;
 
-/// Treats each line of `text` as a source's name, an address, a list of ports, a pattern, a key, and the contents of a commit file.
+/// Treats each line of `text` as a source's name, an address, a list of ports, a pattern, a key, and the
+/// contents of a commit file and of a record.
 ///
 /// # Panics
 ///
@@ -28,6 +30,7 @@ pub fn check(text: &str) {
         check_name(line);
         check_pattern(line);
         check_address(line);
+        check_record(line);
         let mut name = line;
         for file in [INDEX, MANIFEST] {
             if let Some(commit) = CommitFile::parse(file, line.as_bytes()) {
@@ -35,25 +38,11 @@ pub fn check(text: &str) {
                 name = file;
             }
         }
-        let entry = FileEntry {
-            name: name.to_owned(),
-            path: name.to_owned(),
-            size: 0,
-            etag: String::new(),
-            digest: None,
-        };
-        let modified_at = UNIX_EPOCH;
-        listing
-            .files
-            .insert(name.to_owned(), Listed { entry, modified_at });
+        let entry = FileEntry::new(name, name.to_owned(), 0, String::new());
+        listing.files.insert(name.to_owned(), entry);
     }
     if listing.keep_one_save(&commits).is_ok() {
-        assert!(
-            listing
-                .files
-                .iter()
-                .all(|(name, file)| *name == file.entry.name)
-        );
+        assert!(listing.files.iter().all(|(name, file)| *name == file.name));
         assert!(
             listing
                 .missing
@@ -68,6 +57,13 @@ fn check_name(text: &str) {
         let is_normal = |component| matches!(component, Component::Normal(_));
         assert!(Path::new(text).components().all(is_normal));
     }
+    if let Some(weights) = Weights::parse(text).filter(|_| is_relative_path(text)) {
+        let entry_points = weights.family.entry_points();
+        assert_eq!(
+            entry_points.iter().any(|it| it == text),
+            weights.is_entry_point()
+        );
+    }
     if let Ok(name @ (Name::Key(_) | Name::Object(_))) = Name::parse(text) {
         assert_eq!(Name::parse(name.to_string()).ok(), Some(name));
     }
@@ -77,6 +73,14 @@ fn check_name(text: &str) {
             panic!("{text:?} has no valid URL");
         };
         assert_eq!(pinned.url_at("abc"), repository.url_at("abc"));
+    }
+}
+
+fn check_record(text: &str) {
+    if let Some(mut record) = Record::parse(text.as_bytes()) {
+        let mut names = record.files.keys().chain(record.directories.keys());
+        assert!(names.all(|name| is_relative_path(name) && !is_reserved(name)));
+        assert!(Record::parse(&record.encode(None)) == Some(record));
     }
 }
 
@@ -96,7 +100,7 @@ fn check_pattern(text: &str) {
         };
         let is_selected = patterns.selects(name);
         // A listing of the scope has every selected file. Only patterns take a backslash for a slash.
-        let scope = patterns.scope();
+        let scope = patterns.scope(std::iter::empty());
         let is_listed = scope.is_empty() || format!("{name}/").starts_with(&format!("{scope}/"));
         assert!(!is_selected || is_listed || name.contains('\\'));
         is_selected
@@ -115,7 +119,7 @@ fn check_pattern(text: &str) {
 mod tests {
     use proptest::{collection::vec, prelude::*, sample::select, test_runner::RngSeed};
 
-    const PIECES: [&str; 22] = [
+    const PIECES: [&str; 27] = [
         "\n",
         "\ns3://",
         "\nhf://",
@@ -138,6 +142,11 @@ mod tests {
         "\n{\"id\": \"0123456789abcdef0123456789abcdef\", \"files\": [\"a\", \"../a\"]}\n",
         "\n{\"weight_map\": {\"w\": \"a\"}, \"metadata\": {\"infinicache_files\": {\"é\": \"\"}}}\n",
         "\0",
+        "model.bin",
+        ".index.json",
+        "\n{\"format\": 2, \"files\": {\"",
+        "\": {\"version\": \"\", \"size\": 1, \"modified\": 1}}}\n",
+        ".infinicache",
     ];
 
     proptest! {

@@ -195,5 +195,6 @@ fn file_of(entry: Entry, at: &Repository, commit: &str) -> Option<FileEntry> {
             EntryKind::SmallFile if is_hex(&hash, 40) => Some(Digest::GitBlob(hash)),
             _ => None,
         },
+        other_saves: None,
     })
 }

@@ -1,8 +1,10 @@
 //! The files of one version of a source.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
-use super::name::is_relative_path;
+use super::{name::is_relative_path, tree::parents};
 use crate::error::{Error, ErrorKind};
 
 /// The limit on a source's files, whose descriptions then take about 400 MB. A terabyte in shards of 512 MiB has
@@ -21,6 +23,9 @@ pub struct Manifest {
     pub files: Vec<FileEntry>,
     /// The names of files that belong to a save, but have been deleted or evicted.
     pub missing: Vec<String>,
+    /// The directories that have a marker in a bucket, and so exist even without files. Their names are valid.
+    #[serde(default)]
+    pub directories: Vec<String>,
 }
 
 /// One version of a file.
@@ -35,6 +40,33 @@ pub struct FileEntry {
     /// The ETag, with its quotes.
     pub etag: String,
     pub(super) digest: Option<Digest>,
+    /// Present if the file belongs to a save, and must therefore have its listed version.
+    #[serde(default)]
+    pub(super) other_saves: Option<OtherSaves>,
+}
+
+/// How to recognize a file that a save has written to a model's directory. Marks travel with copies, so one counts only
+/// if it names this very place, or a save whose shards are there.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct OtherSaves {
+    /// The IDs of the saves that have left shards, other than the one that the index names.
+    pub(super) ids: Vec<String>,
+    /// The place that a save would have marked the file with, if the index records its save's files.
+    pub(super) place: Option<String>,
+}
+
+impl OtherSaves {
+    /// Returns whether a save has written the file with this `metadata`. The mark is `ID PLACE`.
+    pub(super) fn has_written(&self, metadata: &BTreeMap<String, String>) -> bool {
+        match metadata.get("saved-by").map(|mark| mark.split_once(' ')) {
+            None => false,
+            Some(Some((id, place))) => {
+                self.ids.iter().any(|it| it == id) || self.place.as_deref() == Some(place)
+            }
+            // Up to release 0.4, a mark has neither.
+            Some(None) => self.place.is_some() && !self.ids.is_empty(),
+        }
+    }
 }
 
 /// A hash in hexadecimal digits.
@@ -74,16 +106,7 @@ impl Manifest {
     pub fn check(&self) -> Result<(), Error> {
         for file in &self.files {
             file.check_name()?;
-            let is_file = |name: &&str| {
-                self.files
-                    .binary_search_by(|it| it.name[..].cmp(name))
-                    .is_ok()
-            };
-            let mut parents = file
-                .name
-                .match_indices('/')
-                .map(|(end, _)| &file.name[..end]);
-            if let Some(parent) = parents.find(is_file) {
+            if let Some(parent) = parents(&file.name).find(|it| self.find(it).is_some()) {
                 let text = format!(
                     "the source has both {parent:?} and {:?}: exclude one",
                     file.name
@@ -105,9 +128,36 @@ impl Manifest {
         }
         Ok(())
     }
+
+    pub(super) fn find(&self, name: &str) -> Option<&FileEntry> {
+        let index = self.files.binary_search_by(|it| it.name[..].cmp(name));
+        self.files.get(index.ok()?)
+    }
 }
 
 impl FileEntry {
+    /// Returns the entry of a bucket's object.
+    pub(super) fn new(name: &str, path: String, size: u64, etag: String) -> Self {
+        Self {
+            name: name.to_owned(),
+            path,
+            size,
+            etag,
+            digest: None,
+            other_saves: None,
+        }
+    }
+
+    /// Returns whether its version is a hash of its contents.
+    pub(super) fn is_of_hub(&self) -> bool {
+        matches!(self.digest, Some(Digest::Sha256(_) | Digest::GitBlob(_)))
+    }
+
+    /// Returns whether it belongs to no save or commit, so that any of its versions will do.
+    pub(super) fn is_ordinary(&self) -> bool {
+        self.other_saves.is_none() && self.digest.is_none()
+    }
+
     /// Returns a text that two files of one source share only if they have the same bytes.
     pub fn version(&self) -> String {
         match &self.digest {

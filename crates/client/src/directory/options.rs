@@ -19,6 +19,7 @@ pub struct DirectoryOptions {
     pub(super) hub_token: Option<String>,
     pub(super) hub_fallback: Option<String>,
     pub(super) bucket_fallback: Option<Arc<dyn Origin>>,
+    pub(super) deletes: bool,
     pub(super) observer: Observer,
 }
 
@@ -37,6 +38,48 @@ pub enum Event<'a> {
     Fallback(&'a Error),
     /// Listing has failed with this error, so the directory has only the files that its save has recorded.
     Unlisted(&'a Error),
+    /// These files have been removed, because the source no longer has them.
+    Removed(&'a [String]),
+    /// These files may differ from the source's, because they have been edited.
+    Edited(&'a [String]),
+    /// These files stay although the source does not list them, because they may be the last copy.
+    Retained(&'a [String]),
+}
+
+impl fmt::Display for Event<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (text, names) = match self {
+            Self::Progress { done, total } => return write!(f, "{done} of {total} bytes"),
+            Self::Fallback(error) => return write!(f, "reading from the fallback: {error}"),
+            Self::Unlisted(error) => {
+                return write!(
+                    f,
+                    "only the files that the save has recorded are fetched: {error}"
+                );
+            }
+            Self::Removed(names) => ("removed what the source no longer has", names),
+            Self::Edited(names) => (
+                "kept what has been edited; delete a file to get the source's",
+                names,
+            ),
+            Self::Retained(names) => (
+                "kept what the source does not list, as it may be the last copy",
+                names,
+            ),
+        };
+        write!(f, "{text}: {}", list_names(names))
+    }
+}
+
+/// Returns the first few of `names`, in quotes, and the number of the others.
+#[doc(hidden)]
+pub fn list_names(names: &[String]) -> String {
+    const SHOWN: usize = 10;
+    let shown = Vec::from_iter(names.iter().take(SHOWN).map(|name| format!("{name:?}"))).join(", ");
+    match names.len().saturating_sub(SHOWN) {
+        0 => shown,
+        others => format!("{shown} and {others} more"),
+    }
 }
 
 /// The place from which a bucket's files are read while the cache is unreachable. Paths are those of the cache:
@@ -63,7 +106,7 @@ pub struct OriginFile {
     pub size: u64,
     /// The ETag, with its quotes.
     pub etag: String,
-    /// The time of the last write, or the Unix epoch if it is unknown.
+    /// The time of the last write, or the Unix epoch if it is unknown. It does not affect which files are chosen.
     pub modified_at: SystemTime,
 }
 
@@ -75,6 +118,7 @@ impl Default for DirectoryOptions {
             hub_token: None,
             hub_fallback: None,
             bucket_fallback: None,
+            deletes: false,
             observer: Arc::new(|_| {}),
         }
     }
@@ -93,6 +137,13 @@ impl DirectoryOptions {
     /// Leaves out the files that match `pattern`, even if they are included.
     pub fn exclude(mut self, pattern: &str) -> Self {
         self.patterns.exclude.push(Pattern::new(pattern));
+        self
+    }
+
+    /// Lets a fetch remove the files that a bucket no longer lists, even if it evicts and has no origin. By default
+    /// they stay, because the directory may have their last copy.
+    pub fn delete(mut self) -> Self {
+        self.deletes = true;
         self
     }
 

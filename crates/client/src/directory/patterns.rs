@@ -4,10 +4,12 @@
 
 use std::ops::RangeInclusive;
 
+use serde::{Deserialize, Serialize};
+
 use super::name::is_relative_path;
 
 /// The patterns to include and to exclude.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Patterns {
     /// If there is none, every file is included.
     pub(super) include: Vec<Pattern>,
@@ -16,36 +18,49 @@ pub(super) struct Patterns {
 
 impl Patterns {
     pub(super) fn selects(&self, name: &str) -> bool {
+        if self.include.is_empty() && self.exclude.is_empty() {
+            return true;
+        }
         let name = Vec::from_iter(name.chars().map(normalize));
         let matches = |pattern: &Pattern| pattern.matches(&name);
         (self.include.is_empty() || self.include.iter().any(matches))
             && !self.exclude.iter().any(matches)
     }
 
-    /// Returns the longest path that is, or is a parent of, every name that can be selected. It may be empty.
-    pub(super) fn scope(&self) -> String {
-        let common =
-            self.include
-                .iter()
-                .map(Pattern::fixed_segments)
-                .reduce(|mut common, other| {
-                    common.truncate(
-                        common
-                            .iter()
-                            .zip(&other)
-                            .take_while(|(a, b)| a == b)
-                            .count(),
-                    );
-                    common
-                });
-        common.unwrap_or_default().join("/")
+    /// Returns the longest path that is, or is a parent of, every name that can be selected, and each of the
+    /// `directories`. It may be empty.
+    pub(super) fn scope<'a>(&self, directories: impl Iterator<Item = &'a str>) -> String {
+        let mut starts = self.include.iter().map(Pattern::fixed_segments);
+        let mut common = starts.next().unwrap_or_default();
+        let segments = |directory: &str| Vec::from_iter(directory.split('/').map(str::to_owned));
+        for other in starts.chain(directories.map(segments)) {
+            let shared = common.iter().zip(&other).take_while(|(a, b)| a == b);
+            common.truncate(shared.count());
+        }
+        common.join("/")
     }
 }
 
-#[derive(Clone, Debug)]
-pub(super) struct Pattern(Vec<Token>);
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "String", into = "String")]
+pub(super) struct Pattern {
+    text: String,
+    tokens: Vec<Token>,
+}
 
-#[derive(Clone, Debug)]
+impl From<String> for Pattern {
+    fn from(text: String) -> Self {
+        Self::new(&text)
+    }
+}
+
+impl From<Pattern> for String {
+    fn from(pattern: Pattern) -> Self {
+        pattern.text
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
 enum Token {
     /// Any text, also with slashes.
     Star,
@@ -85,7 +100,8 @@ impl Pattern {
                 _ => literal(),
             });
         }
-        Self(tokens)
+        let text = text.to_owned();
+        Self { text, tokens }
     }
 
     /// Returns the segments with which every match starts.
@@ -100,8 +116,8 @@ impl Pattern {
             },
             _ => None,
         };
-        let start = String::from_iter(self.0.iter().map_while(literal));
-        let fixed = if start.chars().count() == self.0.len() {
+        let start = String::from_iter(self.tokens.iter().map_while(literal));
+        let fixed = if start.chars().count() == self.tokens.len() {
             &start
         } else {
             start.rsplit_once('/').unwrap_or_default().0
@@ -118,7 +134,7 @@ impl Pattern {
         let mut next_character = 0;
         let mut last_star = None;
         while let Some(character) = name.get(next_character) {
-            match self.0.get(next_token) {
+            match self.tokens.get(next_token) {
                 Some(Token::Star) => {
                     next_token += 1;
                     last_star = Some((next_token, next_character));
@@ -139,7 +155,7 @@ impl Pattern {
                 }
             }
         }
-        let rest = &self.0[next_token..];
+        let rest = &self.tokens[next_token..];
         rest.iter().all(|token| matches!(token, Token::Star))
     }
 }

@@ -1,18 +1,23 @@
 //! Chooses the version of a source and its files, with the caller's credentials.
 
-use std::{collections::BTreeMap, time::SystemTime};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use futures_util::{FutureExt, StreamExt, TryStreamExt, future, stream};
 use infinicache_host::boxed;
 
 use super::{
-    destination::RECORD,
     hub::Hub,
     manifest::{Commit, FileEntry, Manifest, check_count},
-    name::Repository,
+    name::{Repository, is_relative_path},
     options::{Event, Origin},
-    saves::{CommitFile, INDEX, Listed, Listing, MANIFEST, SAVED_BY},
+    record::is_reserved,
+    saves::{CommitFile, INDEX, Listing, MANIFEST, interrupted},
     source::{Place, Source, is_outage, of_origin},
+    tree::{parents, split},
+    weights::{Role, Weights},
 };
 use crate::{
     buckets::{object_info::ObjectInfo, options::ListOptions},
@@ -21,6 +26,16 @@ use crate::{
 
 /// The number of concurrent lookups.
 const LOOKUPS: usize = 16;
+
+/// A version of a source.
+pub(super) struct Resolved {
+    pub(super) manifest: Manifest,
+    /// Whether a directory should lose the files that this version lacks.
+    pub(super) may_remove: bool,
+}
+
+/// The names of the files that a directory has: its weights, and all that the patterns do not select.
+type Earlier<'a> = &'a BTreeSet<String>;
 
 impl Source {
     /// Returns the selected files of the current version: one commit of a hub's repository, one save of the Python
@@ -32,15 +47,32 @@ impl Source {
     /// [`ErrorKind::Unauthorized`] if the caller may not read the source, and [`ErrorKind::PreconditionFailed`] if a
     /// save has overtaken the listing, in which case another call may succeed.
     pub async fn resolve(&self) -> Result<Manifest, Error> {
+        let resolved = self.resolve_with(&BTreeSet::new()).await;
+        resolved.map(|resolved| resolved.manifest)
+    }
+
+    /// Like [`Self::resolve`], and also selects the `earlier` files, and the weights that have replaced them.
+    pub(super) async fn resolve_with(&self, earlier: Earlier<'_>) -> Result<Resolved, Error> {
         if !self.is_on_fallback() {
-            match self.resolve_once().boxed().await {
+            match self.resolve_once(earlier).boxed().await {
                 Err(error) => self.fall_back(error)?,
                 // A manifest takes all its versions from one side.
                 Ok(_) if self.is_on_fallback() => {}
-                manifest => return manifest,
+                resolved => return resolved,
             }
         }
-        self.resolve_once().boxed().await
+        self.resolve_once(earlier).boxed().await
+    }
+
+    /// Returns whether the source is a whole repository that has `commit`.
+    pub(super) async fn has_commit(&self, commit: &str) -> Result<bool, Error> {
+        if self.hub().is_none_or(|(at, _)| !at.path.is_empty()) {
+            return Ok(false);
+        }
+        match self.describe(Some(commit)).await {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
+            described => described.map(|_| true),
+        }
     }
 
     /// Returns the commit that an `hf://` source names now, with a single request.
@@ -49,6 +81,11 @@ impl Source {
     ///
     /// Returns [`ErrorKind::InvalidInput`] for a bucket. Everyone may describe a gated repository.
     pub async fn commit(&self) -> Result<Commit, Error> {
+        self.describe(None).await
+    }
+
+    /// Describes the source's own revision, or another one.
+    async fn describe(&self, other: Option<&str>) -> Result<Commit, Error> {
         loop {
             let is_from_fallback = self.is_on_fallback();
             let Some((repository, hub)) = self.hub() else {
@@ -57,7 +94,9 @@ impl Source {
                     "a bucket has no commits",
                 ));
             };
-            match hub.revision(repository).await {
+            let mut at = repository.clone();
+            other.inspect(|other| (*other).clone_into(&mut at.revision));
+            match hub.revision(&at).await {
                 Ok(revision) => {
                     return Ok(Commit {
                         repository: repository.full_name(),
@@ -89,46 +128,60 @@ impl Source {
     }
 
     #[boxed]
-    async fn resolve_once(&self) -> Result<Manifest, Error> {
+    async fn resolve_once(&self, earlier: Earlier<'_>) -> Result<Resolved, Error> {
         match (self.place(), self.hub()) {
             (Place::Bucket { prefix, fallback }, _) => {
                 let listing = match fallback {
                     Some(origin) if self.is_on_fallback() => list_origin(&**origin, prefix).await?,
                     _ => self.list_or_recall(prefix).await?,
                 };
-                self.resolve_listing(prefix, listing).await
+                self.resolve_listing(prefix, listing, earlier).await
             }
-            (_, Some((repository, hub))) => self.resolve_repository(repository, hub).await,
+            (_, Some((repository, hub))) => self.resolve_repository(repository, hub, earlier).await,
             (Place::Hub { .. }, None) => unreachable!("a repository has a mirror"),
         }
     }
 
-    async fn resolve_repository(&self, at: &Repository, hub: &Hub) -> Result<Manifest, Error> {
+    async fn resolve_repository(
+        &self,
+        at: &Repository,
+        hub: &Hub,
+        earlier: Earlier<'_>,
+    ) -> Result<Resolved, Error> {
         let revision = hub.revision(at).await?;
-        let scope = self.patterns().scope();
-        let mut files = hub.list(at, &revision, &scope).await?;
+        let scope = self
+            .patterns()
+            .scope(earlier.iter().map(|name| split(name).0));
+        let files = hub.list(at, &revision, &scope).await?;
         if files.is_empty() && !scope.is_empty() {
             let text = format!("the repository has no file at or below {scope:?}");
             return Err(Error::new(ErrorKind::NotFound, text));
         }
-        files.sort_by(|one, other| one.name.cmp(&other.name));
-        let manifest = self.select(at.url_at(&revision.commit), files, Vec::new())?;
+        let manifest = self.select(at.url_at(&revision.commit), files, Vec::new(), earlier)?;
         // Everyone may list a gated repository and read its model card, so only another file proves access.
         if let Some(witness) = manifest.files.iter().max_by_key(|file| witness_rank(file)) {
             hub.check_access(witness).await?;
         }
-        Ok(manifest)
+        Ok(Resolved {
+            manifest,
+            may_remove: true,
+        })
     }
 
-    async fn resolve_listing(&self, prefix: &str, mut listing: Listing) -> Result<Manifest, Error> {
-        // Empty objects that end with a slash stand for directories.
-        listing
-            .files
-            .retain(|name, _| !name.is_empty() && !name.ends_with('/'));
+    async fn resolve_listing(
+        &self,
+        prefix: &str,
+        mut listing: Listing,
+        earlier: Earlier<'_>,
+    ) -> Result<Resolved, Error> {
+        let is_wanted = |name: &String| {
+            let name = normalize(name);
+            self.patterns().selects(&name) || earlier.contains(&name)
+        };
         // A listing may be newer or older than the version that the cache serves, until its `ttl` ends.
         if self.has_seen_change() && !self.is_on_fallback() {
             let mut names = Vec::from_iter(listing.files.keys().cloned());
-            names.retain(|name| self.patterns().selects(name) || name.ends_with(".json"));
+            names.retain(|name| !is_marker(name) && (is_wanted(name) || name.ends_with(".json")));
             for name in &names {
                 listing.files.remove(name);
             }
@@ -145,76 +198,132 @@ impl Source {
 
         // An origin has no marks, and so counts as edited by a person.
         if !self.is_on_fallback() {
-            let mut names = Vec::from_iter(listing.doubtful);
-            names.retain(|name| self.patterns().selects(name));
+            let mut names = Vec::from_iter(listing.doubtful.keys().cloned());
+            names.retain(|name| !is_marker(name) && is_wanted(name));
             for (name, info) in self.stat_all(prefix, names).await? {
-                if info.metadata.contains_key(SAVED_BY) {
+                if listing.doubtful[&name].has_written(&info.metadata) {
+                    if listing.is_plain_model && !name.contains('/') {
+                        return Err(interrupted());
+                    }
                     listing.files.remove(&name);
                 }
             }
         }
         let url = format!("infinicache://{}", prefix.trim_end_matches('/'));
-        let files = listing.files.into_values().map(|listed| listed.entry);
-        self.select(url, files.collect(), Vec::from_iter(listing.missing))
+        let files = listing.files.into_values().collect();
+        Ok(Resolved {
+            manifest: self.select(url, files, Vec::from_iter(listing.missing), earlier)?,
+            may_remove: listing.is_exhaustive || self.deletes() && !listing.is_recalled,
+        })
     }
 
+    /// Returns the wanted ones of all `files` of a version.
     fn select(
         &self,
         url: String,
         mut files: Vec<FileEntry>,
         mut missing: Vec<String>,
+        earlier: Earlier<'_>,
     ) -> Result<Manifest, Error> {
-        let found = files.len();
+        let mut directories = take_markers(&mut files);
         // People upload directories that have been fetched.
-        files.retain(|file| file.name != RECORD && self.patterns().selects(&file.name));
-        missing.retain(|name| self.patterns().selects(name));
-        if files.is_empty() {
-            let text = match found {
-                0 => "no such directory".to_owned(),
-                _ => format!("the patterns select none of the directory's {found} files"),
-            };
-            return Err(Error::new(ErrorKind::NotFound, text));
-        }
-        Ok(Manifest {
+        files.retain(|file| !is_reserved(&file.name));
+        // Of two keys with one name, the plain one comes last.
+        files.sort_by(|one, other| {
+            (&one.name, Reverse(one.path.len())).cmp(&(&other.name, Reverse(other.path.len())))
+        });
+        let mut manifest = Manifest {
             url,
             is_from_fallback: self.is_on_fallback(),
             files,
-            missing,
-        })
+            missing: Vec::new(),
+            directories: Vec::new(),
+        };
+        if !manifest
+            .files
+            .iter()
+            .any(|file| self.patterns().selects(&file.name))
+        {
+            let text = match manifest.files.len() {
+                0 => "no such directory; for one file, name its directory and include the file"
+                    .to_owned(),
+                found => format!("the patterns select none of the directory's {found} files"),
+            };
+            return Err(Error::new(ErrorKind::NotFound, text));
+        }
+        directories.retain(|name| {
+            let marker = format!("{name}/");
+            let is_free = parents(&marker).all(|it| manifest.find(it).is_none());
+            is_free
+                && is_relative_path(name)
+                && !is_reserved(name)
+                && self.patterns().selects(&marker)
+        });
+        manifest.directories = Vec::from_iter(directories);
+
+        // Weights change their names with each save, or with their number of shards.
+        let mut renamed = BTreeMap::new();
+        for name in earlier.iter().filter(|name| manifest.find(name).is_none()) {
+            if let Some(Weights { family, role }) =
+                Weights::parse(name).filter(|it| it.role != Role::Index)
+            {
+                // Patterns that select a shard also decide about the new ones.
+                *renamed.entry(family).or_default() |=
+                    role == Role::Single || !self.patterns().selects(name);
+            }
+        }
+        let is_successor = |it: Weights<'_>| {
+            let wants_all = renamed.get(&it.family);
+            wants_all.is_some_and(|wants_all: &bool| *wants_all || it.role == Role::Single)
+        };
+        let is_wanted = |name: &String| {
+            self.patterns().selects(name)
+                || earlier.contains(name)
+                || Weights::parse(name).is_some_and(is_successor)
+        };
+        manifest.files.retain(|file| is_wanted(&file.name));
+        missing.retain(is_wanted);
+        manifest.missing = missing;
+        Ok(manifest)
     }
 
     /// Lists a prefix. While its origin is down, a write-back bucket cannot, but still serves what was saved.
     async fn list_or_recall(&self, prefix: &str) -> Result<Listing, Error> {
-        let files = match self.list(prefix).await {
+        match self.list(prefix).await {
             Err(error) if is_outage(&error) => {
                 let recalls = [INDEX, MANIFEST].map(|name| self.recall(prefix, name).boxed());
                 let Ok((files, _)) = future::select_ok(recalls).await else {
                     return Err(error);
                 };
                 self.report(Event::Unlisted(&error));
-                files
+                Ok(Listing {
+                    files: files_of(prefix, files),
+                    is_recalled: true,
+                    ..Listing::default()
+                })
             }
-            Err(error) if !self.has_scheme() => return Err(suggest_hub(prefix, error)),
-            files => files?,
-        };
-        Ok(Listing {
-            files: files_of(prefix, files),
-            ..Listing::default()
-        })
+            Err(error) if !self.has_scheme() => Err(suggest_hub(prefix, error)),
+            listing => listing,
+        }
     }
 
-    async fn list(&self, prefix: &str) -> Result<Vec<(String, ObjectInfo)>, Error> {
+    async fn list(&self, prefix: &str) -> Result<Listing, Error> {
         let (bucket, start) = self.locate(prefix);
         let mut options = ListOptions::default().prefix(start);
-        let mut files = Vec::new();
+        let mut listing = Listing {
+            is_exhaustive: true,
+            ..Listing::default()
+        };
         loop {
             let page = bucket.list(&options).await?;
             let named = |info: ObjectInfo| Some((info.key.strip_prefix(start)?.to_owned(), info));
-            files.extend(page.objects.into_iter().filter_map(named));
-            check_count(files.len())?;
+            let objects = page.objects.into_iter().filter_map(named).collect();
+            listing.files.extend(files_of(prefix, objects));
+            listing.is_exhaustive &= page.is_exhaustive;
+            check_count(listing.files.len())?;
             match page.next_token {
                 Some(token) => options = options.token(token),
-                None => return Ok(files),
+                None => return Ok(listing),
             }
         }
     }
@@ -290,21 +399,35 @@ async fn try_all<T>(
     requests.buffer_unordered(LOOKUPS).try_collect().await
 }
 
-fn listed(name: &str, path: String, size: u64, etag: String, modified_at: SystemTime) -> Listed {
-    let entry = FileEntry {
-        name: name.to_owned(),
-        path,
-        size,
-        etag,
-        digest: None,
-    };
-    Listed { entry, modified_at }
+fn is_marker(name: &str) -> bool {
+    name.is_empty() || name.ends_with('/')
 }
 
-fn files_of(prefix: &str, objects: Vec<(String, ObjectInfo)>) -> BTreeMap<String, Listed> {
+/// Returns the path that a file system makes of `name`, as for `aws s3 sync`.
+pub(super) fn normalize(name: &str) -> String {
+    Vec::from_iter(name.split('/').filter(|part| !matches!(*part, "" | "."))).join("/")
+}
+
+/// Normalizes the names of `files`, and removes the objects that stand for directories. Returns those directories.
+fn take_markers(files: &mut Vec<FileEntry>) -> BTreeSet<String> {
+    let mut directories = BTreeSet::new();
+    files.retain_mut(|file| {
+        let is_marker = is_marker(&file.name);
+        file.name = normalize(&file.name);
+        directories.extend(is_marker.then(|| file.name.clone()));
+        !is_marker
+    });
+    // Some tools write a marker without its slash.
+    let used = BTreeSet::from_iter(files.iter().flat_map(|file| parents(&file.name)));
+    let is_bare = |file: &&FileEntry| file.size == 0 && used.contains(&*file.name);
+    let bare = BTreeSet::from_iter(files.iter().filter(is_bare).map(|file| file.path.clone()));
+    files.retain(|file| !bare.contains(&file.path));
+    directories
+}
+
+fn files_of(prefix: &str, objects: Vec<(String, ObjectInfo)>) -> BTreeMap<String, FileEntry> {
     let files = objects.into_iter().map(|(name, info)| {
-        let path = format!("{prefix}{name}");
-        let file = listed(&name, path, info.size, info.etag, info.modified_at);
+        let file = FileEntry::new(&name, format!("{prefix}{name}"), info.size, info.etag);
         (name, file)
     });
     files.collect()
@@ -315,10 +438,11 @@ async fn list_origin(origin: &dyn Origin, prefix: &str) -> Result<Listing, Error
     check_count(files.len())?;
     let files = files.into_iter().filter_map(|file| {
         let name = file.path.strip_prefix(prefix)?.to_owned();
-        let file = listed(&name, file.path, file.size, file.etag, file.modified_at);
+        let file = FileEntry::new(&name, file.path, file.size, file.etag);
         Some((name, file))
     });
     Ok(Listing {
+        // It is not exhaustive, because it lacks the unflushed files of a write-back bucket.
         files: files.collect(),
         ..Listing::default()
     })

@@ -3,43 +3,43 @@
 //! The package commits a save in one of two ways:
 //!
 //! - A **model** has shards with new names each time. Its index is written last, and records them and the hashes
-//!   of its other files. Those carry the metadata [`SAVED_BY`].
+//!   of its other files. Those carry a [mark](OtherSaves).
 //! - Any **other directory** keeps its names. It gets [`GUARD`] first, and [`MANIFEST`] last. While it is being
 //!   replaced, it has no manifest, and [`SPARE`] has a complete save.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::SystemTime,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 
-use super::manifest::{Digest, FileEntry, is_hex};
+use super::{
+    digest::short_hash,
+    manifest::{Digest, FileEntry, OtherSaves, is_hex},
+    weights::save_of,
+};
 use crate::error::{Error, ErrorKind};
 
 pub(super) const INDEX: &str = "model.safetensors.index.json";
 pub(super) const MANIFEST: &str = ".manifest.json";
-pub(super) const SAVED_BY: &str = "saved-by";
-const GUARD: &str = ".requires-manifest";
-const SPARE: &str = ".spare/";
+pub(super) const GUARD: &str = ".requires-manifest";
+pub(super) const SPARE: &str = ".spare/";
 const SINGLE_FILE: &str = "model.safetensors";
 
 /// The size up to which an index or a manifest is read. It suffices for 500,000 tensors.
 const MAX_COMMIT_BYTES: u64 = 100_000_000;
 
-/// A file with the time of its last write.
-pub(super) struct Listed {
-    pub(super) entry: FileEntry,
-    pub(super) modified_at: SystemTime,
-}
-
 /// The files of a source by name, and what is known about their saves.
 #[derive(Default)]
 pub(super) struct Listing {
-    pub(super) files: BTreeMap<String, Listed>,
+    pub(super) files: BTreeMap<String, FileEntry>,
     pub(super) missing: BTreeSet<String>,
-    /// Files that a model's index does not record. They belong to another save if they carry [`SAVED_BY`].
-    pub(super) doubtful: BTreeSet<String>,
+    /// The files that a model's index does not record, and that are left out if another save has written them.
+    pub(super) doubtful: BTreeMap<String, OtherSaves>,
+    /// True if no index records the files of the source's own model, which therefore must not lose a file in that way.
+    pub(super) is_plain_model: bool,
+    /// True if a file that is not listed has been deleted, and not evicted.
+    pub(super) is_exhaustive: bool,
+    /// True if it has only the files that a save has recorded, because the bucket cannot be listed.
+    pub(super) is_recalled: bool,
 }
 
 /// The contents of the file that commits a save. Its names are relative to its own directory.
@@ -48,6 +48,8 @@ pub(super) enum CommitFile {
         shards: BTreeSet<String>,
         /// `None` unless the package wrote the index.
         hashes: Option<BTreeMap<String, String>>,
+        /// The ETag of the [`SINGLE_FILE`] that the save has yet to delete.
+        replaces: Option<String>,
     },
     Manifest(Vec<String>),
 }
@@ -64,6 +66,7 @@ impl CommitFile {
         #[derive(Default, Deserialize)]
         struct Metadata {
             infinicache_files: Option<BTreeMap<String, String>>,
+            infinicache_replaces: Option<String>,
         }
         #[derive(Deserialize)]
         struct Manifest {
@@ -75,6 +78,7 @@ impl CommitFile {
             Some(Self::Index {
                 shards: index.weight_map.into_values().collect(),
                 hashes: index.metadata.infinicache_files,
+                replaces: index.metadata.infinicache_replaces,
             })
         } else {
             let Manifest { id, files } = serde_json::from_slice(bytes).ok()?;
@@ -85,7 +89,7 @@ impl CommitFile {
     /// Returns the names of the save's files, if they are all recorded.
     pub(super) fn names(&self) -> Option<Vec<&String>> {
         match self {
-            Self::Index { shards, hashes } => {
+            Self::Index { shards, hashes, .. } => {
                 Some(shards.iter().chain(hashes.as_ref()?.keys()).collect())
             }
             Self::Manifest(names) => Some(names.iter().collect()),
@@ -100,8 +104,13 @@ fn split(name: &str) -> (&str, &str) {
 
 /// Returns whether a file has the name of one of the package's shards.
 fn is_shard(file: &str) -> bool {
-    let stem = file.strip_suffix(".safetensors").unwrap_or_default();
-    matches!(Vec::from_iter(stem.split('-'))[..], ["model", save, _, "of", _] if is_hex(save, 12))
+    save_of(file).is_some()
+}
+
+/// Returns the error for a source whose own directory has no complete save.
+pub(super) fn interrupted() -> Error {
+    let text = "the save of this directory is in progress, or was interrupted";
+    Error::new(ErrorKind::NotFound, text)
 }
 
 impl Listing {
@@ -115,12 +124,14 @@ impl Listing {
             }
             _ => false,
         };
-        let entries = self.files.values().map(|listed| &listed.entry);
-        let small = entries.filter(|entry| entry.size <= MAX_COMMIT_BYTES);
+        let small = self
+            .files
+            .values()
+            .filter(|entry| entry.size <= MAX_COMMIT_BYTES);
         small.filter(is_needed).cloned().collect()
     }
 
-    /// Removes what belongs to unfinished or replaced saves. An unfinished subdirectory is left out.
+    /// Removes what belongs to unfinished or replaced saves. A subdirectory whose manifest is missing is left out.
     ///
     /// # Errors
     ///
@@ -162,9 +173,9 @@ impl Listing {
                 for name in names {
                     let visible = format!("{directory}{name}");
                     self.files.remove(&visible);
-                    if let Some(mut listed) = spares.remove(&format!("{spare}{name}")) {
-                        listed.entry.name.clone_from(&visible);
-                        self.files.insert(visible, listed);
+                    if let Some(mut file) = spares.remove(&format!("{spare}{name}")) {
+                        file.name.clone_from(&visible);
+                        self.files.insert(visible, file);
                     }
                 }
                 self.require(directory, names);
@@ -189,39 +200,67 @@ impl Listing {
             Some(CommitFile::Index { shards, .. }) => shards.contains(file),
             _ => false,
         };
-        if !self.files.contains_key(&index) && weights.iter().all(|file| is_shard(file)) {
-            return self.leave_out(directory);
+        if directory.is_empty()
+            && !self.files.contains_key(&index)
+            && weights.iter().all(|file| is_shard(file))
+        {
+            return Err(interrupted());
         }
-        for orphan in weights.iter().filter(|it| is_shard(it) && !is_indexed(it)) {
-            self.files.remove(&format!("{directory}{orphan}"));
+        let mut ids = Vec::new();
+        for orphan in weights.iter().filter(|file| !is_indexed(file)) {
+            if let Some(id) = save_of(orphan) {
+                self.files.remove(&format!("{directory}{orphan}"));
+                ids.push(id.to_owned());
+            }
         }
-        let Some(CommitFile::Index {
-            shards,
-            hashes: Some(hashes),
-        }) = commit
-        else {
-            return Ok(());
-        };
-        self.require(directory, shards.iter().chain(hashes.keys()));
+        ids.dedup();
 
-        // A save deletes this file just after its commit, and transformers would prefer it to the index.
         let single = format!("{directory}{SINGLE_FILE}");
-        let time_of = |name| self.files.get(name).map(|listed| listed.modified_at);
-        if time_of(&single) <= time_of(&index) {
-            self.files.remove(&single);
-        }
-        // A save of weights alone keeps the files of the one before.
-        if hashes.is_empty() {
-            return Ok(());
-        }
+        let save = match (commit, self.files.get(&single)) {
+            (
+                Some(CommitFile::Index {
+                    shards,
+                    hashes: Some(hashes),
+                    replaces,
+                }),
+                file,
+            ) => {
+                match (replaces, file) {
+                    (_, None) => Some((shards, hashes)),
+                    // Another tool has added weights, which transformers prefers to the index.
+                    (None, Some(_)) => None,
+                    (Some(etag), Some(file)) if *etag == file.etag => {
+                        self.files.remove(&single);
+                        Some((shards, hashes))
+                    }
+                    (Some(_), Some(_)) => return self.leave_out(directory),
+                }
+            }
+            _ => None,
+        };
+        let (shards, hashes) = save.unzip();
+        self.require(directory, shards.into_iter().flatten());
+        self.require(directory, hashes.into_iter().flat_map(BTreeMap::keys));
+
+        // Up to release 0.4, a save of weights alone does not record the files that it keeps.
+        let hashes = hashes.filter(|hashes| !hashes.is_empty());
+        self.is_plain_model |= directory.is_empty() && hashes.is_none();
         for name in self.names_below(directory) {
             let relative = &name[directory.len()..];
-            if let Some(hash) = hashes.get(relative)
-                && let Some(listed) = self.files.get_mut(&name)
-            {
-                listed.entry.digest = Some(Digest::Saved(hash.clone()));
-            } else if name != index && !shards.contains(relative) {
-                self.doubtful.insert(name);
+            let file = self.files.get_mut(&name).expect("it has just been listed");
+            let others = OtherSaves {
+                ids: ids.clone(),
+                place: hashes.map(|_| short_hash(&format!("{}\n{relative}", file.path))),
+            };
+            if let Some(hash) = hashes.and_then(|hashes| hashes.get(relative)) {
+                file.digest = Some(Digest::Saved(hash.clone()));
+                file.other_saves = Some(others);
+            } else if shards.is_some_and(|shards| name == index || shards.contains(relative)) {
+                file.other_saves = Some(OtherSaves::default());
+            } else {
+                if others != OtherSaves::default() {
+                    self.doubtful.insert(name, others);
+                }
                 continue;
             }
             self.doubtful.remove(&name);
@@ -229,16 +268,19 @@ impl Listing {
         Ok(())
     }
 
+    /// Records that these files of a save must be present in their listed versions.
     fn require<'a>(&mut self, directory: &str, names: impl IntoIterator<Item = &'a String>) {
-        let names = names.into_iter().map(|name| format!("{directory}{name}"));
-        self.missing
-            .extend(names.filter(|name| !self.files.contains_key(name)));
+        for name in names.into_iter().map(|name| format!("{directory}{name}")) {
+            match self.files.get_mut(&name) {
+                Some(file) => _ = file.other_saves.get_or_insert_default(),
+                None => _ = self.missing.insert(name),
+            }
+        }
     }
 
     fn leave_out(&mut self, directory: &str) -> Result<(), Error> {
         if directory.is_empty() {
-            let text = "the save of this directory is in progress, or was interrupted";
-            return Err(Error::new(ErrorKind::NotFound, text));
+            return Err(interrupted());
         }
         self.remove_below(directory);
         Ok(())
@@ -253,7 +295,7 @@ impl Listing {
         below.cloned().collect()
     }
 
-    fn remove_below(&mut self, directory: &str) -> BTreeMap<String, Listed> {
+    fn remove_below(&mut self, directory: &str) -> BTreeMap<String, FileEntry> {
         let names = self.names_below(directory).into_iter();
         names
             .filter_map(|it| self.files.remove_entry(&it))

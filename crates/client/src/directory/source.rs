@@ -17,6 +17,7 @@ use super::{
     name::{Name, Repository},
     options::{DirectoryOptions, Event, Origin},
     patterns::Patterns,
+    record::source_of,
     web::{Role, Web},
 };
 use crate::{
@@ -180,6 +181,19 @@ impl Source {
 
     pub(super) fn patterns(&self) -> &Patterns {
         &self.shared.options.patterns
+    }
+
+    /// Returns whether the caller has asked to remove the files that may only have been evicted.
+    pub(super) fn deletes(&self) -> bool {
+        self.shared.options.deletes
+    }
+
+    /// Returns the name that all versions of this source have in a record.
+    pub(super) fn id(&self) -> String {
+        match self.place() {
+            Place::Bucket { prefix, .. } => format!("infinicache://{prefix}"),
+            Place::Hub { repository, .. } => source_of(&repository.to_string()),
+        }
     }
 
     pub(super) fn report(&self, event: Event<'_>) {

@@ -155,7 +155,9 @@ impl Driver {
         {
             slot.published = None;
             let names = Vec::from_iter(manifest.files.iter().map(|file| &*file.name));
-            let created = self.volumes.create(&record, &hold, &names);
+            let created = self
+                .volumes
+                .create(&record, &hold, &names, &manifest.directories);
             created.map_err(Failure::cannot("create the volume"))?;
             slot.published = Some((*record, hold));
         }

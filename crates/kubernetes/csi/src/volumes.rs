@@ -155,27 +155,40 @@ impl Volumes {
         self.tree(target).is_dir()
     }
 
-    /// Creates a volume in which the files of `hold` have these `names`. It replaces one that is not mounted.
+    /// Creates a volume in which the files of `hold` have these `names`, and which has `directories` even if they are
+    /// empty. It replaces one that is not mounted.
     pub(crate) fn create(
         &self,
         record: &VolumeRecord,
         hold: &Hold,
         names: &[&str],
+        directories: &[String],
     ) -> io::Result<()> {
         self.remove(&record.target)?;
-        let created = self.write(record, hold, names);
+        let created = self.write(record, hold, names, directories);
         if created.is_err() {
             self.remove(&record.target)?;
         }
         created
     }
 
-    fn write(&self, record: &VolumeRecord, hold: &Hold, names: &[&str]) -> io::Result<()> {
+    fn write(
+        &self,
+        record: &VolumeRecord,
+        hold: &Hold,
+        names: &[&str],
+        directories: &[String],
+    ) -> io::Result<()> {
         let tree = self.tree(&record.target);
         hold.link(names, &tree)?;
-        let parents = names
+        for directory in directories {
+            fs::create_dir_all(tree.join(directory))?;
+        }
+        let names = names
             .iter()
-            .flat_map(|name| Path::new(name).ancestors().skip(1));
+            .copied()
+            .chain(directories.iter().map(String::as_str));
+        let parents = names.flat_map(|name| Path::new(name).ancestors().skip(1));
         let directories = BTreeSet::from_iter(parents).into_iter();
         let directories = Vec::from_iter(directories.map(|directory| tree.join(directory)));
         for_each_concurrently(&directories, |directory| File::open(directory)?.sync_all())?;

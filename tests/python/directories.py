@@ -1,0 +1,78 @@
+"""The command's transfers of directories, and a cache for them."""
+
+import os
+import subprocess
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import mirrored
+from harness import BINARY, TIMEOUT
+from stepping import KILL, run_stepwise
+
+Files = dict[str, bytes]
+
+
+def write(folder: Path, files: Files) -> None:
+    for name, data in files.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_bytes(data)
+
+
+def killing_at(calls: int) -> Callable[[str], int | None]:
+    """Returns an `on_call` that allows this many calls."""
+    allowed = iter(range(calls))
+    return lambda _: KILL if next(allowed, None) is None else None
+
+
+def assert_one_version(found: Files, old: Files, new: Files) -> None:
+    """Checks the state in an update. Without its configuration, a model does not load."""
+    assert found.items() <= old.items() or found.items() <= new.items(), "files of two versions"
+    if "config.json" in found.keys() & old.keys() & new.keys():
+        assert found == new or old.items() <= found.items(), "an incomplete model would load"
+
+
+class Site:
+    """A mirror, a bucket `scratch` that evicts, and a bucket `kept` that does not."""
+
+    def __init__(self, mirror: mirrored.Mirror) -> None:
+        self.mirror = mirror
+        self.hub = mirror.hub
+        self.client = mirror.cache.client(mirror_url=mirror.url)
+        self.environment = os.environ | {
+            "AWS_ENDPOINT_URL": mirror.cache.url,
+            "INFINICACHE_MIRROR_URL": mirror.url,
+            "INFINICACHE_SERVERS": mirror.cache.address,
+        }
+
+    def run(
+        self, *words: object, on_call: Callable[[str], int | None] | None = None, binary: str = BINARY, **options: Any
+    ) -> subprocess.CompletedProcess[str]:
+        command = [binary, *map(str, words)]
+        if on_call:
+            return run_stepwise(command, on_call, env=self.environment, **options)
+        return subprocess.run(command, env=self.environment, capture_output=True, text=True, timeout=TIMEOUT, **options)
+
+    def check(self, *words: object, **options: Any) -> str:
+        """Runs a command that must succeed, and returns its messages."""
+        result = self.run(*words, **options)
+        assert result.returncode == 0, result
+        return result.stderr
+
+    def store(self, path: str, files: Files) -> None:
+        """Makes these the only objects below `path`."""
+        self.client.delete_many(f"{path}/{name}" for name in self.names(path) - files.keys())
+        self.client.put_many({f"{path}/{name}": data for name, data in files.items()})
+
+    def names(self, path: str) -> set[str]:
+        return {file.path.removeprefix(f"{path}/") for file in self.client.list(f"{path}/")}
+
+
+@contextmanager
+def start() -> Iterator[Site]:
+    with mirrored.start(
+        ",revalidate-after=0s", ["scratch", "kept,quota=64MiB,evict=never"], "--nodes 3 --data 2 --parity 1"
+    ) as mirror:
+        mirror.hub.page_size = 100
+        yield Site(mirror)
