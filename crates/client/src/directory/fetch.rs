@@ -322,12 +322,11 @@ impl Step {
             adoption::examine(workspace, plan)?;
             return Ok(Self::Resolve);
         }
-        let needed = workspace.prepare(&plan.arrivals)?;
-        if !needed.is_empty() {
-            return Ok(Self::Fetch(needed));
-        }
+        let Some(stamps) = workspace.all_complete(&plan.arrivals) else {
+            return Ok(Self::Fetch(workspace.prepare(&plan.arrivals)?));
+        };
         if !plan.is_empty() {
-            install(workspace, goal, &plan)?;
+            install(workspace, goal, &plan, &stamps)?;
             // A host that does not see the lock may have installed its own files meanwhile.
             if !workspace.is_beside && !Plan::new(goal)?.is_empty() {
                 return Ok(Self::Resolve);

@@ -18,7 +18,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
+use futures_util::{FutureExt, StreamExt, TryStreamExt, future, stream};
 use infinicache_host::{boxed, task};
 use infinicache_wire::s3_direct::MAX_INLINE_BYTES;
 use parking_lot::Mutex;
@@ -63,6 +63,10 @@ const SMALL_BYTES: u64 = 1 << 20;
 
 /// The number of files that are synced concurrently, so that they share the commits of the file system's journal.
 const CONCURRENT_SYNCS: usize = 16;
+
+/// The number of small files that become complete together. A sync among writes to the same directory takes three
+/// times as long. A kill loses at most 2 GiB in this way.
+const SEALED_TOGETHER: usize = 2048;
 
 /// How often a file that belongs to no save is read again because it has changed.
 const REREADS: usize = 5;
@@ -185,22 +189,16 @@ impl Source {
             .try_flatten();
         let singles =
             stream::iter(singles).map(|index: usize| Ok(State::Empty(files[index].clone())));
-        let transfers = stream::select(singles, batched).boxed().map_ok(|state| {
-            let fill = fill.clone();
-            async move {
-                match state {
-                    State::Empty(entry) => in_task(fill.transfer(entry)).await,
-                    State::Written(entry) => Ok(entry),
-                }
-            }
-        });
-        let seals = transfers
+        let transfers = stream::select(singles, batched).boxed();
+        let transfers = transfers.map_ok(|state| fill.clone().finish(state));
+        let small = transfers
             .try_buffer_unordered(OPEN_FILES)
-            .boxed()
-            .map_ok(|entry| fill.clone().seal(entry));
-        let mut seals = seals
-            .try_buffer_unordered(CONCURRENT_SYNCS)
-            .try_collect::<()>();
+            .try_filter_map(|entry| future::ready(Ok(entry)))
+            .boxed();
+        let mut seals = small
+            .try_chunks(SEALED_TOGETHER)
+            .map_err(|failure| failure.1)
+            .try_for_each(|entries| fill.clone().seal(entries).boxed());
         loop {
             report();
             if let Ok(result) = time::timeout(PROGRESS_INTERVAL, &mut seals).await {
@@ -322,13 +320,40 @@ impl Fill {
         result.map(|()| entry)
     }
 
-    /// Makes a written file of a workspace complete.
-    async fn seal(self: Arc<Self>, entry: FileEntry) -> Result<(), Error> {
+    /// Writes a file if no batch has. Returns it if it is small, and otherwise seals it.
+    async fn finish(self: Arc<Self>, state: State) -> Result<Option<FileEntry>, Error> {
+        let entry = match state {
+            State::Empty(entry) => in_task(self.clone().transfer(entry)).await?,
+            State::Written(entry) => entry,
+        };
+        if entry.size <= SMALL_BYTES {
+            return Ok(Some(entry));
+        }
+        in_task(self.seal(vec![entry])).await.map(|()| None)
+    }
+
+    /// Makes written files of a workspace complete.
+    async fn seal(self: Arc<Self>, entries: Vec<FileEntry>) -> Result<(), Error> {
         let Target::Workspace(workspace) = &self.target else {
             return Ok(());
         };
+        let shares = entries.chunks(entries.len().div_ceil(CONCURRENT_SYNCS));
+        let syncs = Vec::from_iter(shares.map(|share| {
+            let (workspace, share) = (workspace.clone(), share.to_vec());
+            blocking(move || {
+                share
+                    .iter()
+                    .try_for_each(|it| workspace.sync(it).map_err(cannot("write", &it.name)))
+            })
+        }));
+        future::try_join_all(syncs).await?;
         let workspace = workspace.clone();
-        blocking(move || workspace.seal(&entry).map_err(cannot("write", &entry.name))).await
+        blocking(move || {
+            entries
+                .iter()
+                .try_for_each(|it| workspace.seal(it).map_err(cannot("write", &it.name)))
+        })
+        .await
     }
 }
 

@@ -30,19 +30,24 @@ struct Update<'a> {
     unsynced: BTreeSet<String>,
 }
 
-/// Makes the changes of `plan`.
+/// Makes the changes of `plan`, whose arrivals have these `stamps` in the workspace.
 ///
 /// # Errors
 ///
 /// Returns [`ErrorKind::PreconditionFailed`] if something else is changing the same files.
-pub(super) fn install(workspace: &Workspace, goal: &Goal, plan: &Plan) -> Result<(), Error> {
+pub(super) fn install(
+    workspace: &Workspace,
+    goal: &Goal,
+    plan: &Plan,
+    stamps: &[Stamp],
+) -> Result<(), Error> {
     let install = || {
         let mut update = Update {
             workspace,
             tree: workspace.target()?,
             unsynced: BTreeSet::new(),
         };
-        update.run(goal, plan)?;
+        update.run(goal, plan, stamps)?;
         if workspace.is_beside {
             workspace.publish()?;
         }
@@ -91,9 +96,9 @@ fn order(name: &str) -> (u8, usize) {
 }
 
 impl Update<'_> {
-    fn run(&mut self, goal: &Goal, plan: &Plan) -> io::Result<()> {
+    fn run(&mut self, goal: &Goal, plan: &Plan, stamps: &[Stamp]) -> io::Result<()> {
         let mut record = plan.record.clone();
-        let arrived = self.prepare(plan)?;
+        let arrived = self.prepare(plan, stamps)?;
         // Mere additions leave the files that are there complete.
         let gates = if plan.departures.is_empty() {
             BTreeMap::new()
@@ -168,7 +173,7 @@ impl Update<'_> {
     }
 
     /// Makes the checks that must not fail midway, and returns the record's entries for the arrivals.
-    fn prepare(&mut self, plan: &Plan) -> io::Result<Vec<(String, Written)>> {
+    fn prepare(&mut self, plan: &Plan, stamps: &[Stamp]) -> io::Result<Vec<(String, Written)>> {
         let arrivals = plan.arrivals.iter().map(|file| &file.name);
         let by_directory = arrivals
             .chain(plan.departures.keys())
@@ -177,9 +182,8 @@ impl Update<'_> {
             self.tree.check_writable(name)?;
         }
         let mut arrived = Vec::new();
-        for file in &plan.arrivals {
-            let stamp = self.workspace.complete(file).ok_or(Errno::NOENT)?;
-            let written = Written::new(&plan.source, file.version(), stamp);
+        for (file, stamp) in plan.arrivals.iter().zip(stamps) {
+            let written = Written::new(&plan.source, file.version(), *stamp);
             // As with `cp`, a file that is overwritten keeps its owner and mode.
             if plan.departures.contains_key(&file.name)
                 && let Ok(old) = self.tree.read(&file.name)

@@ -207,15 +207,23 @@ impl Workspace {
         }
     }
 
+    /// Returns the state of each of `files`, if all are complete.
+    pub(super) fn all_complete(&self, files: &[FileEntry]) -> Option<Vec<Stamp>> {
+        files.iter().map(|file| self.complete(file)).collect()
+    }
+
     /// Returns those of `files` that are not complete, after making room for them.
     pub(super) fn prepare(&self, files: &[FileEntry]) -> Result<Vec<FileEntry>, Error> {
         self.salvage().map_err(cannot("read", &self.path))?;
+        let names = self.tree().list("").map_err(cannot("read", &self.path))?;
+        let has_any = names.iter().any(|name| is_hex(name, 32));
         let mut needed = Vec::new();
         let mut kept = BTreeSet::new();
         for file in files {
-            match self.complete(file) {
-                Some(_) => _ = kept.insert(self.key(&file.name, &file.version())),
-                None => needed.push(file.clone()),
+            if has_any && self.complete(file).is_some() {
+                kept.insert(self.key(&file.name, &file.version()));
+            } else {
+                needed.push(file.clone());
             }
         }
         let size = total_size(&needed);
@@ -276,12 +284,18 @@ impl Workspace {
     }
 
     /// Makes a filled file durable, so that it is complete even after a power failure.
-    pub(super) fn seal(&self, file: &FileEntry) -> io::Result<()> {
-        let partial = self.partial_name(&file.name);
-        let opened = self.tree().open_file(&partial, OFlags::RDONLY)?;
+    pub(super) fn sync(&self, file: &FileEntry) -> io::Result<()> {
+        let opened = self
+            .tree()
+            .open_file(&self.partial_name(&file.name), OFlags::RDONLY)?;
         // Some file systems have no times to set.
         let _ = backdate(&opened, clock::unix_seconds());
-        opened.sync_all()?;
+        opened.sync_all()
+    }
+
+    /// Gives a synced file the name of a complete one.
+    pub(super) fn seal(&self, file: &FileEntry) -> io::Result<()> {
+        let partial = self.partial_name(&file.name);
         let key = self.key(&file.name, &file.version());
         match self.tree().rename(&partial, &mut self.tree(), &key) {
             // A host that does not see the lock may have recorded the time of its copy already.
