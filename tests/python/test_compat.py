@@ -38,8 +38,8 @@ def exceptions(cache: Cache, origin: Minio, path: str, folder: Path) -> Iterator
     client.put_many({model: reference.save({"a": torch.ones(4)}), f"{path}/text": b"not a model"})
     client.put_many({f"{path}/two/{name}.safetensors": client.get(model) for name in "ab"})
     client.put(f"{path}/run/step-10/.metadata", b"")
-    client.put_many({f"{path}/clash/a": b"", f"{path}/clash/a/b": b""})
-    (folder / "foreign").touch()
+    client.put_many({f"{path}/clash/a": b"1", f"{path}/clash/a/b": b""})
+    (folder / "a.safetensors").touch()
     tensors = {"a": torch.ones(4)}
     reader = cache.client(access_key_id="reader")
     no_mirror = cache.client(mirror_url=closed_port(), hf_token="", timeout=1)

@@ -138,11 +138,13 @@ class History:
         files = {name: self.data() for name in ["config.json", *self.some(SAVED[1:])]}
         weights = {"w": torch.tensor(next(self.numbers))}
         replaced = set(self.saved[source])
+        deleted = replaced & self.recorded[source] - files.keys()
         try:
             client = Mortal(self.random.randrange(12), self.site.mirror.cache.url)
             save(path, weights, files=files, client=client)
         except Killed:
             self.counts["killed save"] += 1
+            deleted = set()
             self.check_killed_save(path, old, files)
             save(path, weights, files=files, client=self.site.client)
         index = self.site.client.get(f"{path}/{INDEX}")
@@ -150,8 +152,8 @@ class History:
         new = files | {INDEX: index, shard: self.site.client.get(f"{path}/{shard}")}
         # A killed save may leave the plain shards that its first index has replaced. No index names those.
         listed = self.site.names(path)
-        # If an upload has replaced their index, the files of an earlier save are only left out, and not deleted.
-        assert not listed & replaced & self.recorded[source] - files.keys()
+        # If an upload or a killed save has replaced their index, the files of an earlier save are only left out.
+        assert not listed & deleted
         self.site.client.delete_many(f"{path}/{name}" for name in replaced - files.keys())
         stays = {name for name in old if name in listed and re.fullmatch(r"model-\d+-of-.*", name)}
         self.sources[source] = {

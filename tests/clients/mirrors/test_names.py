@@ -171,8 +171,9 @@ class Commands(WithBuckets):
         self.check(f"get hf://acme/model/model.safetensors {self.file}")
         self.assert_same(self.file.read_bytes(), files["model.safetensors"])
         for selection in "hf://acme/tiny/*.json", "hf://acme/tiny --exclude sub/":
-            self.check(f"get {selection} -o {copy}")
-            self.assertEqual(list(read(copy)), ["config.json"])
+            self.check(f"get {selection} -o {copy}", (1, "is from hf://acme/model"))
+            self.check(f"get {selection} -o {copy}-tiny")
+            self.assertEqual(list(read(copy.with_name("model-tiny"))), ["config.json"])
         self.check("get hf://acme/tiny", (2, "output directory"))
 
     def test_large_objects_pass_through_the_gateway(self):
