@@ -52,6 +52,13 @@ class Calls(VolumeCase):
         subprocess.run(["mount", "-o", "remount,bind,rw", volume.path], check=True)
         self.assertRaisesRegex(OSError, "Read-only", (volume.path / "config.json").write_text, "changed")
 
+    def test_empty_directories_arrive(self):
+        self.start_host()
+        for key in "ensemble/config.pbtxt", "ensemble/1/":
+            self.assertEqual(fetch(self.cache.s3, f"/data/triton/{key}", method="PUT", body=b"").status, 200)
+        version = self.volume("s3://data/triton").publish().path / "ensemble/1"
+        self.assertEqual((version.stat().st_mode, os.listdir(version)), (0o40755, []))
+
     def test_calls_in_any_order(self):
         self.start_host()
         volumes = [self.volume(), self.volume(), self.volume(include="*.json"), self.volume("hf://acme/model/sub dir")]

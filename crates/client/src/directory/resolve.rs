@@ -225,7 +225,11 @@ impl Source {
         mut missing: Vec<String>,
         earlier: Earlier<'_>,
     ) -> Result<Manifest, Error> {
-        let mut directories = take_markers(&mut files);
+        // Git has no markers and no odd names, so a hub that lists one is refused later.
+        let mut directories = match self.place() {
+            Place::Bucket { .. } => take_markers(&mut files),
+            Place::Hub { .. } => BTreeSet::new(),
+        };
         // People upload directories that have been fetched.
         files.retain(|file| !is_reserved(&file.name));
         // Of two keys with one name, the plain one comes last.
