@@ -67,6 +67,15 @@ struct Progress {
 /// The files that changed while they were fetched, by name, each as it was then read.
 type Followed = BTreeMap<String, FileEntry>;
 
+/// Replaces the listed versions of ordinary files with those that were read.
+fn follow(manifest: &mut Manifest, followed: &Followed) {
+    for file in manifest.files.iter_mut().filter(|file| file.is_ordinary()) {
+        if let Some(latest) = followed.get(&file.name) {
+            file.clone_from(latest);
+        }
+    }
+}
+
 impl Source {
     /// Gives the directory `path` the files that [`Self::resolve`] returns, and brings those that earlier calls have
     /// fetched from this source to the same version.
@@ -168,11 +177,7 @@ impl Source {
         }
         let mut resolved = self.resolve_with(&earlier).await?;
         resolved.manifest.check()?;
-        for file in &mut resolved.manifest.files {
-            if let Some(latest) = followed.get(&file.name).filter(|_| file.is_ordinary()) {
-                file.clone_from(latest);
-            }
-        }
+        follow(&mut resolved.manifest, followed);
         let mut goal = Goal {
             destination: path.to_owned(),
             manifest: resolved.manifest,
@@ -236,7 +241,10 @@ impl Source {
             let needed = match step.0 {
                 Step::Done(plan) => return Ok(self.finish(goal, &plan)),
                 Step::Fetch(needed) => needed,
-                Step::Resolve => {
+                Step::Resolve { removed } => {
+                    if !removed.is_empty() {
+                        self.report(Event::Removed(&removed));
+                    }
                     (goal, record) = self.choose_goal(&path, &followed).await?;
                     continue;
                 }
@@ -256,11 +264,7 @@ impl Source {
             if listings < RESTARTS {
                 (goal, record) = self.choose_goal(&path, &followed).await?;
             } else {
-                for file in &mut Arc::make_mut(&mut goal).manifest.files {
-                    followed
-                        .get(&file.name)
-                        .inspect(|latest| file.clone_from(latest));
-                }
+                follow(&mut Arc::make_mut(&mut goal).manifest, &followed);
             }
         }
         Err(changing(&goal))
@@ -285,27 +289,27 @@ impl Source {
     }
 }
 
-/// What an update needs next.
+/// The next need of an update.
 enum Step {
     /// Nothing: this plan has been carried out.
     Done(Box<Plan>),
     /// These files, in the workspace.
     Fetch(Vec<FileEntry>),
-    /// Another goal, because the record has changed.
-    Resolve,
+    /// Another goal, because the record has changed. These files have been removed already.
+    Resolve { removed: Vec<String> },
 }
 
 impl Step {
     /// Does what needs no request. It plans anew each time, because others may change the directory during a fill.
     fn take(workspace: &Workspace, goal: &Goal, record: &Record) -> Result<Self, Error> {
-        // Another caller may have installed a version that is newer than the goal.
-        let is_outdated = plan::open(&goal.destination)?.1 != *record;
+        let resolve = |removed| Ok(Self::Resolve { removed });
         let plan = match Plan::new(goal) {
             Ok(plan) if plan.is_empty() => plan,
             _ if workspace.is_beside && workspace.destination.exists() => {
                 return Err(changing(goal));
             }
-            _ if is_outdated => return Ok(Self::Resolve),
+            // Another caller may have installed a version that is newer than the goal.
+            _ if plan::open(&goal.destination)?.1 != *record => return resolve(Vec::new()),
             plan => plan?,
         };
         if !plan.lookalikes.is_empty() {
@@ -320,7 +324,7 @@ impl Step {
                 return Ok(Self::Fetch(needed));
             }
             adoption::examine(workspace, plan)?;
-            return Ok(Self::Resolve);
+            return resolve(Vec::new());
         }
         let Some(stamps) = workspace.all_complete(&plan.arrivals) else {
             return Ok(Self::Fetch(workspace.prepare(&plan.arrivals)?));
@@ -329,7 +333,7 @@ impl Step {
             install(workspace, goal, &plan, &stamps)?;
             // A host that does not see the lock may have installed its own files meanwhile.
             if !workspace.is_beside && !Plan::new(goal)?.is_empty() {
-                return Ok(Self::Resolve);
+                return resolve(plan.removed);
             }
         }
         workspace.clear(|_, _| true);

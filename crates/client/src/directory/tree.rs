@@ -34,7 +34,7 @@ pub(super) struct Stamp {
     inode: u64,
 }
 
-/// What has a name.
+/// The kind of entry that has a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Found {
     Nothing,
@@ -198,34 +198,24 @@ impl Tree {
         removed
     }
 
-    /// Renames `name` to `new_name` in `other`, and replaces what is there.
-    pub(super) fn replace(
-        &mut self,
-        name: &str,
-        other: &mut Self,
-        new_name: &str,
-    ) -> io::Result<()> {
-        let (directory, new_last) = split(new_name);
-        let to = other.directory(directory)?;
-        self.at(name, |from, last| fs::renameat(from, last, &to, new_last))
+    /// Gives `name` the name `to` in `other`, and replaces what is there.
+    pub(super) fn replace(&mut self, name: &str, other: &mut Self, to: &str) -> io::Result<()> {
+        let (directory, last) = split(name);
+        let from = self.directory(directory)?;
+        other.at(to, |parent, to| fs::renameat(from, last, parent, to))
     }
 
-    /// Like [`Self::replace`], but fails if `new_name` exists.
-    pub(super) fn rename(
-        &mut self,
-        name: &str,
-        other: &mut Self,
-        new_name: &str,
-    ) -> io::Result<()> {
-        let (directory, new_last) = split(new_name);
-        let to = other.directory(directory)?;
-        let renamed = self.at(name, |from, last| {
-            fs::renameat_with(from, last, &to, new_last, RenameFlags::NOREPLACE)
+    /// Like [`Self::replace`], but fails if `to` exists.
+    pub(super) fn rename(&mut self, name: &str, other: &mut Self, to: &str) -> io::Result<()> {
+        let (directory, last) = split(name);
+        let from = self.directory(directory)?;
+        let renamed = other.at(to, |parent, to| {
+            fs::renameat_with(from, last, parent, to, RenameFlags::NOREPLACE)
         });
         match renamed.as_ref().map_err(Errno::from_io_error) {
             // As on NFS.
-            Err(Some(Errno::INVAL | Errno::NOSYS | Errno::NOTSUP)) => match other.look(new_name)? {
-                Found::Nothing => self.replace(name, other, new_name),
+            Err(Some(Errno::INVAL | Errno::NOSYS | Errno::NOTSUP)) => match other.look(to)? {
+                Found::Nothing => self.replace(name, other, to),
                 _ => Err(Errno::EXIST.into()),
             },
             _ => renamed,

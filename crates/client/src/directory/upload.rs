@@ -20,9 +20,9 @@ use super::{
 #[derive(Debug, Default)]
 pub struct UploadPlan {
     patterns: Patterns,
-    /// What is uploaded.
+    /// The names that are uploaded.
     names: BTreeSet<String>,
-    /// What exists locally, but has been skipped.
+    /// The names that exist locally, but have been skipped.
     skipped: BTreeSet<String>,
     /// The records of the fetches that have written to the directory, to one below, or to one above.
     records: Vec<Record>,
