@@ -136,6 +136,16 @@ fn servers_keep_accepting_while_they_leave_the_service() {
     }
 }
 
+/// Without it, the cache would refuse the CSI plug-in.
+#[test]
+fn proxies_and_fronts_know_the_name_of_their_cache() {
+    let name = json!({ "name": "INFINICACHE_CACHE_NAME", "value": "acme/media" });
+    let has_name = |container: Value| container["env"].as_array().unwrap().contains(&name);
+    let named = Vec::from_iter(server_containers().into_iter().map(has_name));
+    // The first cache has no HTTP port.
+    assert_eq!(named, [false, true, true, true]);
+}
+
 #[test]
 fn proxy_accepts_the_operators_configuration() {
     let command = infinicache_proxy::replica::ReplicaOptions::augment_args(Command::new("program"));

@@ -52,6 +52,10 @@ pub struct GatewayOptions {
     /// The mirrors.
     #[command(flatten)]
     pub mirror: MirrorOptions,
+
+    /// NAMESPACE/NAME of the Cache, which the operator sets. Requests that name another are refused
+    #[arg(long, env = "INFINICACHE_CACHE_NAME", hide = true)]
+    pub cache_name: Option<String>,
 }
 
 /// The listeners of the HTTP ports. A list is empty if its port is not enabled.
@@ -207,8 +211,9 @@ impl Gateway {
     pub fn new(
         options: &GatewayOptions,
         ports: GatewayPorts,
-        context: GatewayContext,
+        mut context: GatewayContext,
     ) -> anyhow::Result<Self> {
+        context.server.announcement.cache_name = options.cache_name.clone();
         let origins = context.policies.clone().map(|it| it as _);
         let mut store = Store::new(context.leader, origins, context.failover_wait)
             .with_leader_pages(context.leader_pages);

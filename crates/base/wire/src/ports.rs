@@ -34,6 +34,10 @@ pub const OWN_PORT_HEADER: &str = "x-infinicache-port";
 /// The header of a request that is meant for the S3 port. A mirror port answers it with the status 421.
 pub const FOR_S3_HEADER: &str = "x-infinicache-for-s3";
 
+/// The header of a request that is meant for one `Cache`, as `NAMESPACE/NAME`. Any other cache answers it with the
+/// status 421. Releases up to 0.4 ignore it.
+pub const FOR_CACHE_HEADER: &str = "x-infinicache-for-cache";
+
 /// The client ports of a process. Each is `None` unless it is open.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Ports {

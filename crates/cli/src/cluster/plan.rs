@@ -190,6 +190,9 @@ impl Plan {
         {
             launcher = launcher.env(name, value);
         }
+        if let Some(name) = &self.gateway.cache_name {
+            launcher = launcher.env("INFINICACHE_CACHE_NAME", name);
+        }
         if let Some(threshold) = self.lease_threshold {
             launcher = launcher.env("INFINICACHE_LEASE_THRESHOLD", threshold);
         }
@@ -235,7 +238,7 @@ impl Plan {
 }
 
 /// Returns the ports of S3 and of the mirrors, each if it is served.
-pub fn http_ports(GatewayOptions { s3, mirror }: &GatewayOptions) -> [Option<u16>; 2] {
+pub fn http_ports(GatewayOptions { s3, mirror, .. }: &GatewayOptions) -> [Option<u16>; 2] {
     [
         s3.is_enabled().then_some(s3.s3_port),
         mirror.is_enabled().then_some(mirror.mirror_port),

@@ -34,6 +34,7 @@ pub struct BucketOptions {
     /// False if the client must not go where a server sends it.
     pub(crate) follows_servers: bool,
     pub(super) node_port: Option<u16>,
+    pub(crate) cache_name: Option<String>,
 }
 
 /// An S3 access key. `Debug` omits its secret.
@@ -79,6 +80,7 @@ impl Default for BucketOptions {
             }),
             follows_servers: true,
             node_port: None,
+            cache_name: None,
         }
     }
 }
@@ -196,6 +198,13 @@ impl BucketOptions {
     /// Makes the client read only from nodes that listen on `port`, whichever addresses the cache names.
     pub fn node_port(mut self, port: u16) -> Self {
         self.node_port = Some(port);
+        self
+    }
+
+    /// Names the operator's `Cache` that every request is meant for, as `NAMESPACE/NAME`. Any other cache refuses
+    /// them, unless it runs release 0.4 or an older one.
+    pub fn cache_name(mut self, name: impl Into<String>) -> Self {
+        self.cache_name = Some(name.into());
         self
     }
 

@@ -11,6 +11,7 @@ use infinicache_host::clock;
 use infinicache_sigv4::{
     CONTENT_SHA256, CanonicalRequest, SigningKey, UNSIGNED_PAYLOAD, canonical_query, format_time,
 };
+use infinicache_wire::ports::FOR_CACHE_HEADER;
 
 use super::options::{AccessKey, BucketOptions, Token};
 use crate::{
@@ -91,6 +92,9 @@ impl Request {
             (CONTENT_SHA256, UNSIGNED_PAYLOAD),
             ("x-amz-date", &time),
         ]);
+        if let Some(name) = &options.cache_name {
+            headers.insert(FOR_CACHE_HEADER, name);
+        }
         let separator = if query.is_empty() { "" } else { "?" };
         let mut request = http::Request::builder()
             .method(&self.method)

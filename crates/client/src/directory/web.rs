@@ -13,6 +13,7 @@ use hyper_util::{
 use infinicache_host::{boxed, task};
 use infinicache_hub::{FileInfo, HubError, Response, Transport};
 use infinicache_socket::{Keepalive, Stream, maybe_tls::plain, tls::TlsClient};
+use infinicache_wire::ports::FOR_CACHE_HEADER;
 use parking_lot::Mutex;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -235,6 +236,9 @@ impl Web {
         };
         if let Some(range) = range {
             request = request.header(header::RANGE, range);
+        }
+        if let (Role::Mirror, Some(name)) = (self.role, &self.cache.options().cache_name) {
+            request = request.header(FOR_CACHE_HEADER, name);
         }
         if let Some(authorization) = &self.authorization
             && self.base.get().is_some_and(|base| base.site == site)

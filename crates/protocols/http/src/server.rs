@@ -245,14 +245,10 @@ impl Server {
         let scheme = if is_tls { Scheme::HTTPS } else { Scheme::HTTP };
         request.extensions_mut().insert(scheme);
         let heartbeat = Heartbeat::attach(&mut request);
-        let announcement = self.options.announcement;
+        let announcement = &self.options.announcement;
         let is_announced = Announcement::is_wanted(&request);
         let handling = match announcement.intercept(&request) {
-            Some(status) => {
-                let mut response = Response::default();
-                *response.status_mut() = status;
-                Box::pin(std::future::ready(response))
-            }
+            Some(response) => Box::pin(std::future::ready(response)),
             None => self.handler.clone().handle(request),
         };
         let mut response = match heartbeat {

@@ -155,7 +155,7 @@ impl<'a> ProxyGateway<'a> {
                     ports: config
                         .gateway
                         .ports(self.own_address.port(), config.tls.tls_port),
-                    is_mirror: false,
+                    ..Announcement::default()
                 },
             },
         };

@@ -53,6 +53,12 @@ impl Desired<'_> {
         variables.extend(access.variables);
         variables.extend(self.tiers.variables.clone());
         variables.extend(self.http_variables.clone());
+        if !self.http_ports().is_empty() {
+            // The CSI plug-in may reach every cache, and a tenant can point its own Service at this one. Unlike the
+            // UID, the name outlasts a restore from a backup.
+            let name = format!("{}/{}", self.names.namespace, self.names.cache);
+            variables.insert("INFINICACHE_CACHE_NAME".into(), name);
+        }
         if self.links != LinkEncryption::Off {
             variables.insert("INFINICACHE_ENCRYPT_LINKS".into(), self.links.to_string());
         }
