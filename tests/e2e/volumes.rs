@@ -20,6 +20,11 @@ fn calls() {
 }
 
 #[test]
+fn cluster() {
+    run("test_cluster");
+}
+
+#[test]
 fn copies() {
     run("test_copies");
 }
@@ -32,6 +37,11 @@ fn crashes() {
 #[test]
 fn hub() {
     run("test_hub");
+}
+
+#[test]
+fn reboots() {
+    run("test_reboots");
 }
 
 #[test]

@@ -1,5 +1,7 @@
 """The base class of the tests."""
 
+import threading
+
 from mirrors.cache import mirror_of
 from mirrors.case import Case
 from mirrors.hub import Hub, random_model
@@ -26,6 +28,19 @@ class VolumeCase(Case):
     def volume(self, source="hf://acme/model", secret=None, **attributes):
         return Volume(self.host, self.secret | (secret or {}), source=source, **attributes)
 
+    def stall_large_files(self):
+        """Returns the set that gets the path of each large file that is requested, and the event that releases them."""
+        stalled, release, download = set(), threading.Event(), self.hub.downloads.answer
+        self.addCleanup(release.set)
+
+        def stall(request):
+            stalled.add(request.path)
+            release.wait()
+            return download(request)
+
+        self.hub.downloads.answer = stall
+        return stalled, release
+
     def fetched(self):
         return self.host.metric("fetched_bytes_total")
 
@@ -33,6 +48,12 @@ class VolumeCase(Case):
         with self.assertRaisesRegex(Refused, pattern):
             volume.publish(**options)
         self.assertFalse(volume.is_mounted())
+
+    def state_of(self, volume):
+        """Returns the error of a short call for a volume that is not ready. On a busy machine, that may time out."""
+        with self.assertRaisesRegex(Refused, "^(Aborted|Canceled)") as refusal:
+            volume.publish(seconds=1)
+        return str(refusal.exception)
 
     def assert_only_unused_files_remain(self):
         until(lambda: self.host.metric("in_use_bytes") == 0 and not self.host.stored("scratch"), "nothing is in use")

@@ -7,6 +7,7 @@ import subprocess
 
 from mirrors.case import together
 from mirrors.clients import fetch
+from mirrors.hub import random_model
 from mirrors.system import MIB, until
 
 from .case import VolumeCase, size_of
@@ -119,6 +120,29 @@ class Calls(VolumeCase):
         self.assertFalse(volume.is_mounted())
         self.assert_same(volume.publish().read(), self.files)
         self.assertEqual(self.fetched(), size_of(self.files))
+
+    def test_small_volumes_pass_large_ones(self):
+        for name in "abc":
+            self.hub.add(f"acme/{name}", random_model(name))
+        self.hub.add("acme/small", small := {"config.json": b" " * 5000})
+        self.start_host()
+        stalled, release = self.stall_large_files()
+
+        a, b, c = (self.volume(f"hf://acme/{name}") for name in "abc")
+        for volume in a, b:
+            self.state_of(volume)
+        until(lambda: len(stalled) == 2, "two volumes wait for their weights")
+        queued = 'queued behind other volumes on this host, to fetch "hf://acme/c"'
+        until(lambda: queued in self.state_of(c), "one is queued")
+        until(lambda: 'still fetching "hf://acme/a"' in self.state_of(a), "the others are not")
+        self.assert_same(self.volume("hf://acme/small").publish(seconds=30).read(), small)
+        part = self.volume("hf://acme/a", include="config.json").publish(seconds=30)
+        self.assertEqual(list(part.read()), ["config.json"])
+
+        a.unpublish()
+        until(lambda: 'still fetching "hf://acme/c"' in self.state_of(c), "the next volume has its turn")
+        release.set()
+        self.assert_same(c.publish().read(), random_model("c"))
 
     def test_deleted_pods_leave_nothing(self):
         self.start_host()

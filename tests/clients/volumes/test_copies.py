@@ -1,12 +1,11 @@
 """Tests what a host fetches, keeps and evicts."""
 
 import os
-import subprocess
 
 from mirrors.case import together
 from mirrors.clients import fetch
 from mirrors.hub import random_model
-from mirrors.system import MIB
+from mirrors.system import MIB, until
 
 from .case import VolumeCase, size_of
 
@@ -77,9 +76,7 @@ class Copies(VolumeCase):
 
     def test_full_file_system(self):
         self.start_host()
-        self.host.kill()
-        subprocess.run(["mount", "-t", "tmpfs", "-o", "size=12m", "small", self.host.store], check=True)
-        self.host.start("--size-limit=1Gi")
+        self.host.use_own_disk("size=12m", "--size-limit=1Gi")
         filler = self.host.store / "filler"
         filler.write_bytes(bytes(6 * MIB))
         volume = self.volume()
@@ -92,10 +89,67 @@ class Copies(VolumeCase):
                 filler.write_bytes(bytes(6 * MIB))
 
         self.hub.intercept = fill
-        self.assert_refused(volume, "^ResourceExhausted: no room.*No space")
+        self.assert_refused(volume, "^ResourceExhausted: no room.*(No space|has filled up)")
         self.assert_only_unused_files_remain()
         filler.write_bytes(b"")
         self.assert_same(volume.publish().read(), self.files)
+
+    def free_percent(self):
+        space = os.statvfs(self.host.store)
+        return min(100 * space.f_bavail / space.f_blocks, 100 * space.f_ffree / space.f_files)
+
+    def test_a_fifth_of_the_disk_stays_free(self):
+        for name in "abc":
+            self.hub.add(f"acme/{name}", random_model(name))
+        self.start_host()
+        self.host.use_own_disk("size=50m", "--size-limit=1Gi")
+        a, b, c = (self.volume(f"hf://acme/{name}") for name in "abc")
+        a.publish()
+        b.publish().unpublish()
+        (self.host.store / "images").write_bytes(bytes(18 * MIB))
+        # It would fit beside the others.
+        c.publish()
+        self.assertGreaterEqual(self.free_percent(), 20)
+        self.assert_refused(b, "^ResourceExhausted: no room.*beyond its reserve.*volumes.keepFreePercent")
+
+        c.unpublish()
+        (self.host.store / "logs").write_bytes(bytes(10 * MIB))
+        until(lambda: self.free_percent() >= 20, "unused files have given way")
+        self.assert_same(a.read(), random_model("a"))
+        self.assert_refused(b, "^ResourceExhausted")
+        self.host.restart("--size-limit=1Gi", "--keep-free-percent=5")
+        b.publish()
+
+    def test_a_fifth_of_the_inodes_stays_free(self):
+        for name, count in ("a", 50), ("c", 170):
+            self.hub.add(f"acme/{name}", {f"{number}": b"%d" % number for number in range(count)})
+        self.start_host()
+        self.host.use_own_disk("size=50m,nr_inodes=200")
+        self.volume("hf://acme/a").publish().unpublish()
+        self.assert_refused(self.volume("hf://acme/c"), "^ResourceExhausted: no room.*too few inodes")
+        for number in range(130):
+            (self.host.store / f"other-{number}").touch()
+        until(lambda: self.free_percent() >= 20, "unused files have given way")
+
+    def test_full_disk_still_mounts_what_it_has(self):
+        self.hub.add("acme/unused", random_model("unused"))
+        self.start_host()
+        self.host.use_own_disk("size=50m")
+        self.volume("hf://acme/unused").publish().unpublish()
+        self.volume().publish()
+        self.assertRaisesRegex(OSError, "No space", (self.host.store / "filler").write_bytes, bytes(50 * MIB))
+        self.assert_same(self.volume().publish().read(), self.files)
+
+    def test_fill_stops_when_others_take_the_reserve(self):
+        self.start_host()
+        self.host.use_own_disk("size=50m")
+        stalled, _ = self.stall_large_files()
+        volume = self.volume()
+        self.state_of(volume)
+        until(lambda: stalled, "the volume waits for its weights")
+        (self.host.store / "filler").write_bytes(bytes(41 * MIB))
+        self.assert_refused(volume, "^ResourceExhausted: no room.*has filled up", seconds=30)
+        self.assert_only_unused_files_remain()
 
     def test_memory_and_switching_the_medium(self):
         memory = "--medium=memory", "--size-limit=64Mi"

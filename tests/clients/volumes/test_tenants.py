@@ -47,7 +47,7 @@ class Tenants(VolumeCase):
                 self.assert_refused(self.volume("hf://acme/gated", secret, include=include), "^PermissionDenied.*TOKEN")
         self.host.reboot()
         volume.secret["HF_TOKEN"] = self.hub.token("bob")
-        self.assert_refused(volume, "^PermissionDenied")
+        self.assert_refused(volume, "^Unavailable.*access denied")
         self.assertNotIn(alice["HF_TOKEN"].strip(), self.host.log.read_text())
 
     def test_existing_copy_of_a_bucket_needs_its_key(self):
@@ -76,6 +76,21 @@ class Tenants(VolumeCase):
         self.host.restart()
         self.volume().publish()
         self.assert_refused(self.volume(secret={"INFINICACHE_MIRROR_URL": own.url}), "^Unavailable")
+
+    def test_cache_refuses_requests_for_another(self):
+        self.start_host(cache_flags=["--cache-name=acme/media"])
+        nameless = Cache(self.sandbox, [*mirror_of("huggingface", self.hub), "--bucket=data"])
+        for cache, name, status in [
+            (self.cache, "acme/media", 200),
+            (self.cache, None, 200),
+            (self.cache, "other/media", 421),
+            (self.cache, "", 421),
+            (nameless, "acme/media", 421),
+        ]:
+            headers = {} if name is None else {"x-infinicache-for-cache": name}
+            for url, target in (cache.url, "/api/models/acme/model"), (cache.s3, "/data"):
+                with self.subTest(name=name, url=url):
+                    self.assertEqual(fetch(url, target, headers=headers).status, status)
 
     def test_authority_comes_from_the_secret(self):
         key, certificate = self.sandbox.root / "key.pem", self.sandbox.root / "certificate.pem"

@@ -1,7 +1,8 @@
 //! Decides whether the plug-in may contact the cache that a pod's Secret names, on behalf of that pod.
 //!
 //! A tenant writes its own Secrets, so an address counts only if the administrator has listed it, or if it names a
-//! `Cache`. Network policies admit the plug-in to every `Cache`, so it applies their rule for clients itself.
+//! `Cache`. Network policies admit the plug-in to every `Cache`, so it applies their rule for clients itself. The
+//! tenant may also control where that `Cache`'s Service leads, so each request names the `Cache`, and others refuse it.
 
 use std::{collections::BTreeMap, fs::File, io::Write, os::fd::AsRawFd, time::Duration};
 
@@ -36,7 +37,7 @@ const MIRROR_PORT: u16 = 9001;
 const DIRECT_PORT: u16 = 6382;
 
 /// The deadline of a request to the Kubernetes API.
-pub(crate) const API_TIMEOUT: Duration = Duration::from_secs(10);
+const API_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Labels = BTreeMap<String, String>;
 
@@ -57,6 +58,15 @@ pub(crate) struct Permitted {
     _authorities: Option<File>,
 }
 
+/// A `Cache` that admits a pod.
+struct Managed {
+    /// `NAMESPACE/NAME`.
+    name: String,
+    uid: String,
+    /// The URL of its port for the pod's source.
+    url: String,
+}
+
 impl Caches {
     pub(crate) fn new(listed: &[String], api: Option<Client>) -> Self {
         let listed = listed.iter().map(|url| normalize(url)).collect();
@@ -74,8 +84,9 @@ impl Caches {
         let mut url = normalize(&login.address);
         let mut identity = url.clone();
         if !self.listed.contains(&url) {
-            (identity, url) = self.find_managed(volume).await?;
-            options = options.node_port(DIRECT_PORT);
+            let cache = self.find_managed(volume).await?;
+            options = options.node_port(DIRECT_PORT).cache_name(cache.name);
+            (identity, url) = (cache.uid, cache.url);
         }
         if let Some((id, secret)) = &login.access_key {
             options = options.access_key(id, secret);
@@ -96,8 +107,8 @@ impl Caches {
         })
     }
 
-    /// Returns the UID of the `Cache` that `volume` names, and the URL of its port for the source.
-    async fn find_managed(&self, volume: &VolumeRequest) -> Result<(String, String), Failure> {
+    /// Returns the `Cache` that `volume` names.
+    async fn find_managed(&self, volume: &VolumeRequest) -> Result<Managed, Failure> {
         let address = &volume.login.address;
         let (Some(api), Some((name, namespace))) =
             (&self.api, service_of(address, &volume.pod.namespace))
@@ -143,8 +154,11 @@ impl Caches {
         // Of the Secret and the status only the scheme is taken, and neither can turn TLS off for the other.
         let is_tls = endpoint.starts_with("https:") || normalize(address).starts_with("https:");
         let scheme = if is_tls { "https" } else { "http" };
-        let url = format!("{scheme}://{name}.{namespace}.svc:{port}");
-        Ok((cache.uid().ok_or_else(denied)?, url))
+        Ok(Managed {
+            name: format!("{namespace}/{name}"),
+            uid: cache.uid().ok_or_else(denied)?,
+            url: format!("{scheme}://{name}.{namespace}.svc:{port}"),
+        })
     }
 }
 
@@ -220,13 +234,14 @@ impl Candidate {
     }
 }
 
-async fn ask<T>(request: impl Future<Output = kube::Result<T>>) -> Result<T, Failure> {
+/// Waits for the response of the Kubernetes API, with a deadline.
+pub(crate) async fn ask<T>(request: impl Future<Output = kube::Result<T>>) -> Result<T, Failure> {
     let cause = match time::timeout(API_TIMEOUT, request).await {
         Ok(Ok(response)) => return Ok(response),
         Ok(Err(error)) => chain(&error),
         Err(elapsed) => elapsed.to_string(),
     };
-    let text = format!("cannot check the cache in the Kubernetes API: {cause}");
+    let text = format!("a request to the Kubernetes API failed: {cause}");
     Err(Failure::Unreachable(text))
 }
 

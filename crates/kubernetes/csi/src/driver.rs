@@ -129,7 +129,7 @@ impl Driver {
                 let describe = || progress.describe(&volume.selection.source);
                 tokio::select! {
                     result = preparer.prepare(&volume, previous, &progress) => result,
-                    never = events.report(&volume, describe) => match never {},
+                    failure = events.follow(&volume, describe) => Err(failure),
                 }
             }
         });
@@ -192,7 +192,8 @@ impl Driver {
         unless_missing(fs::remove_dir(target))
     }
 
-    /// Removes the volumes that the kubelet has deleted without a call, as it may after a reboot or an error. It blocks.
+    /// Removes the volumes that the kubelet has deleted without a call, as it may after a reboot or an error, and evicts
+    /// files that are in the way. It blocks.
     pub(crate) fn sweep(&self) {
         let targets = Vec::from_iter(self.slots.lock().keys().cloned());
         // Any other path is invisible here, and may still be mounted on the host.
@@ -213,7 +214,9 @@ impl Driver {
             let slot = Arc::get_mut(slot).map(tokio::sync::Mutex::get_mut);
             slot.is_none_or(|slot| slot.preparation.is_some() || slot.published.is_some())
         });
-        self.store.trim();
+        if let Err(error) = self.store.trim() {
+            warn!(event = "cleanup_failed", %error, "cannot read the store's free space");
+        }
         if let Err(error) = self.volumes.release_memory() {
             warn!(event = "cleanup_failed", %error, "cannot unmount an unused tmpfs");
         }

@@ -1,28 +1,36 @@
-//! Shows the progress of a volume as an event of its pod.
+//! Shows the progress of a volume as an event of its pod, and notices when that pod is deleted.
 //!
 //! An error of the call would become an event too, but the kubelet doubles its pause after each.
 
-use std::{convert::Infallible, time::Duration};
+use std::{future::pending, time::Duration};
 
-use k8s_openapi::{api::core::v1::Event, apimachinery::pkg::apis::meta::v1::Time, jiff::Timestamp};
+use k8s_openapi::{
+    api::core::v1::{Event, Pod},
+    apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time},
+    jiff::Timestamp,
+};
 use kube::{
     Api, Client,
-    api::{Patch, PatchParams},
+    api::{GetParams, Patch, PatchParams},
 };
 use serde_json::json;
 use tokio::time;
 use tracing::debug;
 
 use crate::{
-    caches::API_TIMEOUT, failure::one_line, messages::DRIVER, request::VolumeRequest,
+    caches::ask,
+    failure::{Failure, one_line},
+    messages::DRIVER,
+    request::{PodName, VolumeRequest},
     volumes::id_of,
 };
 
 /// A volume that is ready by then gets no event.
 const FIRST_REPORT: Duration = Duration::from_secs(3);
 
-/// While 1,024 pods wait, the API server gets 70 writes a second.
-const REPORT_INTERVAL: Duration = Duration::from_secs(15);
+/// While 1,024 pods wait, the API server answers 200 reads a second from its memory, and gets 70 writes.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const CHECKS_PER_REPORT: u32 = 3;
 
 /// The writer of pods' events.
 pub(crate) struct PodEvents {
@@ -32,25 +40,23 @@ pub(crate) struct PodEvents {
 }
 
 impl PodEvents {
-    /// Keeps one event of the pod up to date with the result of `describe`, until this is dropped.
-    pub(crate) async fn report(
+    /// Keeps one event of the pod up to date with the result of `describe`. Returns once the pod is being deleted,
+    /// which the kubelet would only report after its call has ended, up to two minutes later.
+    pub(crate) async fn follow(
         &self,
         volume: &VolumeRequest,
         describe: impl Fn() -> String,
-    ) -> Infallible {
+    ) -> Failure {
+        let Some(api) = &self.api else {
+            return pending().await;
+        };
         let pod = &volume.pod;
         let name = format!("infinicache-{}", &id_of(&volume.target)[..32]);
         let started = Time(Timestamp::now());
+        time::sleep(FIRST_REPORT).await;
         let mut count = 0;
         loop {
-            time::sleep(if count == 0 {
-                FIRST_REPORT
-            } else {
-                REPORT_INTERVAL
-            })
-            .await;
             count += 1;
-            let Some(api) = &self.api else { continue };
             let event = Patch::Apply(json!({
                 "apiVersion": "v1",
                 "kind": "Event",
@@ -72,11 +78,25 @@ impl PodEvents {
             }));
             let events = Api::<Event>::namespaced(api.clone(), &pod.namespace);
             let options = PatchParams::apply(DRIVER).force();
-            match time::timeout(API_TIMEOUT, events.patch(&name, &options, &event)).await {
-                Ok(Ok(_)) => {}
-                Ok(Err(error)) => debug!(%error, "cannot write an event"),
-                Err(_) => debug!("writing an event timed out"),
+            if let Err(error) = ask(events.patch(&name, &options, &event)).await {
+                debug!(%error, "cannot write an event");
+            }
+            for _ in 0..CHECKS_PER_REPORT {
+                if is_deleted(api, pod).await {
+                    return Failure::Missing("the pod has been deleted".into());
+                }
+                time::sleep(CHECK_INTERVAL).await;
             }
         }
     }
+}
+
+/// Returns whether `pod` is gone or terminating. A fill continues while the API cannot tell.
+async fn is_deleted(api: &Client, pod: &PodName) -> bool {
+    let pods = Api::<Pod>::namespaced(api.clone(), &pod.namespace);
+    let found = ask(pods.get_metadata_opt_with(&pod.name, &GetParams::any())).await;
+    let is_waiting = |found: ObjectMeta| {
+        found.uid.as_ref() == Some(&pod.uid) && found.deletion_timestamp.is_none()
+    };
+    found.is_ok_and(|found| !found.is_some_and(|found| is_waiting(found.metadata)))
 }

@@ -18,7 +18,7 @@ pub(crate) enum Failure {
     /// The pod may not use the cache, or the cache has refused its credentials.
     #[error("{0}")]
     Denied(String),
-    /// The source does not exist.
+    /// The source or the pod does not exist.
     #[error("{0}")]
     Missing(String),
     /// The files do not fit on the host.
@@ -68,6 +68,15 @@ impl Failure {
         }
     }
 
+    /// Returns whether the kubelet deletes the volume's directory after this error, so that no work may continue. After
+    /// the others it keeps that, and will unpublish the volume. It also keeps the mount that causes a conflict.
+    pub(crate) fn is_final(&self) -> bool {
+        matches!(
+            self,
+            Self::Invalid(_) | Self::Denied(_) | Self::Missing(_) | Self::Host(_)
+        )
+    }
+
     /// Returns the conversion of an error that has prevented `action`.
     pub(crate) fn cannot(action: &str) -> impl FnOnce(io::Error) -> Self {
         move |error| Self::of_io(error.kind(), format!("cannot {action}: {error}"))
@@ -115,8 +124,7 @@ pub(crate) fn one_line(text: &str) -> String {
 
 impl From<Failure> for Status {
     fn from(failure: Failure) -> Self {
-        // After `ResourceExhausted`, `Unavailable` and `Aborted`, the kubelet keeps the volume's directory, and will
-        // unpublish the volume. After any other code it deletes that directory, so no work may continue.
+        // All codes but `ResourceExhausted`, `Unavailable` and `Aborted` are final for the kubelet.
         let code = match failure {
             Failure::Invalid(_) => Code::InvalidArgument,
             Failure::Denied(_) => Code::PermissionDenied,

@@ -1,18 +1,11 @@
 //! Serves the kubelet's calls: those of its plug-in registration, and CSI's identity and node services.
 
-use std::{
-    convert::Infallible,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
-    time::Duration,
-};
+use std::{convert::Infallible, fs, sync::Arc, time::Duration};
 
 use futures_util::stream;
 use http::{HeaderMap, Request, Response};
 use prost::Message;
-use tokio::net::UnixListener;
+use tokio::{net::UnixListener, sync::watch};
 use tonic::{Status, body::Body, server::Grpc, transport::Server};
 use tonic_prost::ProstCodec;
 use tower::service_fn;
@@ -26,6 +19,7 @@ use crate::{
         UnpublishRequest,
     },
     request::{VolumeRequest, parse_target},
+    store::unless_missing,
 };
 
 /// The kubelet's deadline for a call.
@@ -36,7 +30,7 @@ pub(crate) struct Services {
     pub(crate) driver: Arc<Driver>,
     pub(crate) host: String,
     /// Whether the kubelet has accepted the plug-in.
-    pub(crate) is_registered: AtomicBool,
+    pub(crate) is_registered: watch::Sender<bool>,
 }
 
 impl Services {
@@ -113,7 +107,7 @@ impl Services {
     }
 
     fn set_registration(&self, status: &RegistrationStatus) {
-        self.is_registered.store(status.is_registered, Relaxed);
+        self.is_registered.send_replace(status.is_registered);
         if status.is_registered {
             info!(event = "registered", "registered with the kubelet");
         } else {
@@ -125,12 +119,26 @@ impl Services {
         }
     }
 
+    /// Publishes a volume, and fails with a final code only if no earlier call has left its target.
+    ///
+    /// A restarted kubelet takes over each volume that has a directory, and must unpublish it before the pod can end. A
+    /// final code makes it delete that directory even so, after which it can never make that call.
     async fn publish(&self, call: PublishRequest, wait: Duration) -> Result<(), Status> {
+        let target = parse_target(&call.volume_id, &call.target_path, &self.driver.pods);
+        let target = target.map_err(|failure| self.refuse(&call.target_path, failure))?;
+        // Without the target's parent, the kubelet has no directory to lose.
+        let is_first = unless_missing(fs::create_dir(&target)).is_ok();
         let result = match VolumeRequest::parse(&call, &self.driver.pods) {
             Ok(volume) => self.driver.publish(volume, wait).await,
             Err(failure) => Err(failure),
         };
-        result.map_err(|failure| self.refuse(&call.target_path, failure))
+        let Err(failure) = result else { return Ok(()) };
+        let is_final = failure.is_final();
+        let status = self.refuse(&call.target_path, failure);
+        if !is_final || is_first && unless_missing(fs::remove_dir(&target)).is_ok() {
+            return Err(status);
+        }
+        Err(Status::unavailable(status.message()))
     }
 
     async fn unpublish(&self, call: UnpublishRequest) -> Result<(), Status> {

@@ -22,6 +22,14 @@ const BATCH_FILES: usize = 8;
 /// The limit on a batch of small files.
 const MAX_BATCH_FILES: usize = 1024;
 
+/// The upper ends of the size classes, each 64 times the one before. The last class has no end.
+const SIZE_CLASSES: [u64; 3] = [1 << 20, 64 << 20, 4 << 30];
+
+/// Returns the class of a size. Neither a file nor a volume waits for one of another class.
+pub(crate) fn size_class(bytes: u64) -> usize {
+    SIZE_CLASSES.partition_point(|&end| end < bytes)
+}
+
 /// Returns the SHA-256 of a list, in hexadecimal digits.
 pub(crate) fn hash(parts: &[&str]) -> String {
     let mut hasher = Sha256::new();
@@ -30,7 +38,9 @@ pub(crate) fn hash(parts: &[&str]) -> String {
         hasher.update(part);
     }
     let digest = hasher.finalize();
-    digest.iter().map(|byte| format!("{byte:02x}")).collect()
+    let (halves, _) = digest.as_chunks();
+    let [high, low] = [halves[0], halves[1]].map(u128::from_be_bytes);
+    format!("{high:032x}{low:032x}")
 }
 
 /// One version of a file of one cache.
@@ -69,6 +79,37 @@ enum FileState {
     },
 }
 
+impl Entry {
+    /// Estimates the share of the file that has arrived, from 0 to 1.
+    fn share(&self) -> f64 {
+        match &self.state {
+            FileState::Wanted => 0.0,
+            FileState::Claimed { written, total } => {
+                written.load(Relaxed) as f64 / (*total).max(1) as f64
+            }
+            FileState::Present { .. } => 1.0,
+        }
+    }
+
+    /// Estimates the bytes that the file has yet to take on the file system.
+    fn unwritten(&self) -> u64 {
+        (self.cost as f64 * (1.0 - self.share())) as u64
+    }
+}
+
+/// What a file system has free beyond its reserve. A number is negative once the reserve has been touched.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Room {
+    pub(crate) bytes: i128,
+    pub(crate) inodes: i128,
+}
+
+impl Room {
+    pub(crate) fn is_overdrawn(self) -> bool {
+        self.bytes < 0 || self.inodes < 0
+    }
+}
+
 /// The reason why files do not fit, even without all unused ones. The numbers are bytes.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Shortage {
@@ -86,6 +127,7 @@ pub(crate) enum Shortage {
         needed: u64,
         available: u64,
     },
+    Inodes,
 }
 
 /// The bytes in a ledger.
@@ -138,14 +180,20 @@ impl Ledger {
         matches!(state, Some(FileState::Present { .. }))
     }
 
-    /// Protects `files` from eviction, and reserves room for the missing ones. `free` is the file system's free space.
+    /// Returns what remains of `room` once all reserved files are written.
+    fn unreserved(&self, mut room: Room) -> Room {
+        for entry in self.entries.values() {
+            room.bytes -= i128::from(entry.unwritten());
+            // A claimed file has its inode.
+            room.inodes -= i128::from(matches!(entry.state, FileState::Wanted));
+        }
+        room
+    }
+
+    /// Protects `files` from eviction, and reserves space for the missing ones, which [`Self::trim`] then frees.
     ///
-    /// Returns the files that the caller must delete. After an error, nothing is held or evicted.
-    pub(crate) fn hold(
-        &mut self,
-        files: &[StoredFile],
-        free: u64,
-    ) -> Result<Vec<String>, Shortage> {
+    /// After an error, nothing is held.
+    pub(crate) fn hold(&mut self, files: &[StoredFile], room: Room) -> Result<(), Shortage> {
         let mut needed = 0u64;
         for file in files {
             let entry = self.entries.entry(file.id.clone()).or_insert_with(|| {
@@ -160,16 +208,16 @@ impl Ledger {
         }
         // What the host has can be shared even after the limit was lowered.
         if needed == 0 {
-            return Ok(Vec::new());
+            return Ok(());
         }
         let Totals {
             in_use,
             unused,
             limit,
         } = self.totals();
-        // Claimed files are left out, because `free` already lacks an unknown part of them.
-        let unwritten = self.sum(|entry| matches!(entry.state, FileState::Wanted));
-        let available = free.saturating_add(unused);
+        let room = self.unreserved(room);
+        let spare_bytes = room.bytes + i128::from(unused);
+        let unused_files = self.entries.values().filter(|entry| entry.holds == 0);
         let costs = files.iter().map(|file| cost_of(file.size));
         let size = costs.fold(0, u64::saturating_add);
         let shortage = if size > limit {
@@ -181,12 +229,13 @@ impl Ledger {
                 in_use,
                 limit,
             }
-        } else if unwritten > available {
-            let available = available.saturating_sub(unwritten - needed);
+        } else if spare_bytes < 0 {
+            let available = u64::try_from(spare_bytes + i128::from(needed)).unwrap_or(0);
             Shortage::FileSystem { needed, available }
+        } else if room.inodes + (unused_files.count() as i128) < 0 {
+            Shortage::Inodes
         } else {
-            let over_limit = unused.saturating_sub(limit - in_use);
-            return Ok(self.evict(over_limit.max(unwritten.saturating_sub(free))));
+            return Ok(());
         };
         self.release(files);
         Err(shortage)
@@ -212,19 +261,14 @@ impl Ledger {
         entry.expect("a file stays in the ledger while it is held")
     }
 
-    /// Evicts the unused files that exceed the limit, and returns them.
-    pub(crate) fn trim(&mut self) -> Vec<String> {
-        let Totals {
-            in_use,
-            unused,
-            limit,
-        } = self.totals();
-        self.evict(unused.saturating_sub(limit.saturating_sub(in_use)))
-    }
-
-    /// Removes at least `bytes` of the files that have been unused for longest.
-    fn evict(&mut self, mut bytes: u64) -> Vec<String> {
-        if bytes == 0 {
+    /// Evicts the files that have been unused for longest, until the rest fits within the limit and within `room`.
+    ///
+    /// Returns the files that the caller must delete.
+    pub(crate) fn trim(&mut self, room: Room) -> Vec<String> {
+        let mut room = self.unreserved(room);
+        let below_limit = i128::from(self.limit) - i128::from(self.sum(|_| true));
+        room.bytes = room.bytes.min(below_limit);
+        if !room.is_overdrawn() {
             return Vec::new();
         }
         let unused = self
@@ -240,10 +284,11 @@ impl Ledger {
         unused.sort_unstable();
         let mut evicted = Vec::new();
         for (_, id) in unused {
-            if bytes == 0 {
+            if !room.is_overdrawn() {
                 break;
             }
-            bytes = bytes.saturating_sub(self.entries.remove(&id).map_or(0, |entry| entry.cost));
+            room.bytes += i128::from(self.entries.remove(&id).map_or(0, |entry| entry.cost));
+            room.inodes += 1;
             evicted.push(id);
         }
         evicted
@@ -251,16 +296,21 @@ impl Ledger {
 
     /// Claims a batch of the held `files` that nobody is fetching, and returns their indexes. The caller counts the
     /// batch's bytes in `written`.
+    ///
+    /// The files are of one size class, so that a volume with only a model's tokenizer does not wait for its weights.
     pub(crate) fn claim(&mut self, files: &[StoredFile], written: &Arc<AtomicU64>) -> Vec<usize> {
         let mut batch = Vec::new();
         let mut total = 0;
+        let mut class = None;
         for (index, file) in files.iter().enumerate() {
             if batch.len() == MAX_BATCH_FILES
                 || (batch.len() >= BATCH_FILES && total >= BATCH_BYTES)
             {
                 break;
             }
-            if matches!(self.entry(file).state, FileState::Wanted) {
+            if matches!(self.entry(file).state, FileState::Wanted)
+                && *class.get_or_insert(size_class(file.size)) == size_class(file.size)
+            {
                 batch.push(index);
                 total += file.size;
             }
@@ -283,15 +333,15 @@ impl Ledger {
 
     /// Estimates how many bytes of the held `files` have arrived.
     pub(crate) fn arrived(&self, files: &[StoredFile]) -> u64 {
-        let arrived = |file: &StoredFile| match &self.entries[&file.id].state {
-            FileState::Wanted => 0,
-            FileState::Claimed { written, total } => {
-                let share = written.load(Relaxed) as f64 / (*total).max(1) as f64;
-                (file.size as f64 * share) as u64
-            }
-            FileState::Present { .. } => file.size,
-        };
+        let arrived =
+            |file: &StoredFile| (file.size as f64 * self.entries[&file.id].share()) as u64;
         files.iter().map(arrived).sum()
+    }
+
+    /// Estimates the bytes that the held `files` have yet to take, in whole blocks.
+    pub(crate) fn unwritten(&self, files: &[StoredFile]) -> u64 {
+        let entries = files.iter().map(|file| &self.entries[&file.id]);
+        entries.map(Entry::unwritten).sum()
     }
 }
 
@@ -310,26 +360,88 @@ mod tests {
         names.chars().map(file).collect()
     }
 
+    /// Returns the room for this many blocks and files.
+    fn room(blocks: i128, inodes: i128) -> Room {
+        let bytes = blocks * i128::from(BLOCK_BYTES);
+        Room { bytes, inodes }
+    }
+
+    const AMPLE: Room = Room {
+        bytes: 1 << 60,
+        inodes: 1 << 60,
+    };
+
+    /// Holds `files`, and returns those that are evicted for them.
+    fn admit(ledger: &mut Ledger, files: &[StoredFile], room: Room) -> Result<String, Shortage> {
+        ledger.hold(files, room)?;
+        Ok(ledger.trim(room).concat())
+    }
+
+    #[test]
+    fn hash_is_that_of_released_stores() {
+        // A half of each starts with a zero.
+        assert_eq!(
+            hash(&["3"]),
+            "01ae96c6f8036c077b194dfa4667b501d9ce1cd72e985e02368cf1cff2a33348"
+        );
+        assert_eq!(
+            hash(&["2"]),
+            "13882cbe278501a3c64687326f2433200c2500bad311fc7137295c553bc361a3"
+        );
+    }
+
     #[test]
     fn files_that_were_unused_for_longest_go_first() {
         let mut ledger = Ledger::new(3 * BLOCK_BYTES, files("abc"));
-        assert_eq!(ledger.hold(&files("a"), u64::MAX).unwrap(), [""; 0]);
+        assert_eq!(admit(&mut ledger, &files("a"), AMPLE).unwrap(), "");
         ledger.release(&files("a"));
-        assert_eq!(ledger.hold(&files("d"), u64::MAX).unwrap(), ["b"]);
+        assert_eq!(admit(&mut ledger, &files("d"), AMPLE).unwrap(), "b");
         // A volume does not evict its own files.
-        assert_eq!(ledger.hold(&files("ce"), u64::MAX).unwrap(), ["a"]);
+        assert_eq!(admit(&mut ledger, &files("ce"), AMPLE).unwrap(), "a");
     }
 
     #[test]
     fn full_file_system_evicts_below_the_limit() {
         let mut ledger = Ledger::new(u64::MAX, files("ab"));
-        assert_eq!(ledger.hold(&files("cd"), BLOCK_BYTES).unwrap(), ["a"]);
+        assert_eq!(admit(&mut ledger, &files("cd"), room(1, 9)).unwrap(), "a");
         let shortage = Shortage::FileSystem {
             needed: 2 * BLOCK_BYTES,
             available: BLOCK_BYTES,
         };
-        assert_eq!(ledger.hold(&files("ef"), 2 * BLOCK_BYTES), Err(shortage));
+        assert_eq!(ledger.hold(&files("ef"), room(2, 9)), Err(shortage));
         assert_eq!(ledger.totals().unused, BLOCK_BYTES);
+    }
+
+    #[test]
+    fn unused_files_restore_the_reserve() {
+        for lack in [room(-2, 9), room(9, -2)] {
+            let mut ledger = Ledger::new(u64::MAX, files("abcd"));
+            // A volume whose files are present needs no room.
+            assert_eq!(admit(&mut ledger, &files("a"), lack).unwrap(), "bc");
+            assert_eq!(ledger.trim(room(0, 0)), [""; 0]);
+            assert!(ledger.hold(&files("e"), lack).is_err());
+            assert_eq!(ledger.trim(lack), ["d"]);
+        }
+    }
+
+    #[test]
+    fn claimed_files_keep_the_room_that_they_have_not_filled() {
+        let mut ledger = Ledger::new(u64::MAX, Vec::new());
+        ledger.hold(&files("abcd"), room(4, 9)).unwrap();
+        ledger.claim(&files("abcd"), &Arc::new(AtomicU64::new(BLOCK_BYTES)));
+        assert!(ledger.hold(&files("e"), room(3, 9)).is_err());
+        assert!(ledger.hold(&files("e"), room(4, 9)).is_ok());
+    }
+
+    #[test]
+    fn small_files_are_not_in_the_batch_of_large_ones() {
+        let mut model = files("abcd");
+        model[0].size = 5_000_000_000;
+        model[2].size = 4_500_000_000;
+        let mut ledger = Ledger::new(u64::MAX, Vec::new());
+        ledger.hold(&model, AMPLE).unwrap();
+        assert_eq!(ledger.claim(&model, &Arc::default()), [0, 2]);
+        assert_eq!(ledger.claim(&model, &Arc::default()), [1, 3]);
     }
 
     #[test]
@@ -337,7 +449,7 @@ mod tests {
         let mut ledger = Ledger::new(1 << 40, files("a"));
         let mut absurd = files("bc");
         absurd.iter_mut().for_each(|file| file.size = u64::MAX);
-        assert!(ledger.hold(&absurd, u64::MAX).is_err());
+        assert!(ledger.hold(&absurd, AMPLE).is_err());
         assert_eq!(ledger.totals().in_use, 0);
     }
 
@@ -349,7 +461,7 @@ mod tests {
         };
         let model = Vec::from_iter((0..200).map(shard));
         let mut ledger = Ledger::new(u64::MAX, Vec::new());
-        ledger.hold(&model, u64::MAX).unwrap();
+        ledger.hold(&model, AMPLE).unwrap();
         let written = Arc::new(AtomicU64::new(20_000_000_000));
         assert_eq!(ledger.claim(&model, &written), Vec::from_iter(0..8));
         assert_eq!(ledger.arrived(&model), 20_000_000_000);
@@ -368,9 +480,9 @@ mod tests {
                 if chosen == volumes.len() {
                     let mut wanted = files("abcdefgh");
                     wanted.retain(|_| random.u8(..3) == 0);
-                    if let Ok(evicted) = ledger.hold(&wanted, u64::MAX) {
+                    if ledger.hold(&wanted, AMPLE).is_ok() {
                         volumes.push(wanted);
-                        for id in evicted {
+                        for id in ledger.trim(AMPLE) {
                             assert!(on_disk.remove(&id), "seed {seed}");
                             assert!(
                                 volumes.iter().flatten().all(|file| file.id != id),

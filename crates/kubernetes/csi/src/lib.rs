@@ -12,7 +12,7 @@
 //! - `caches`: which caches a pod may use; `preparation`: authorizes a volume and fetches its files;
 //! - `store`: the files on the host; `ledger`: decides which to fetch and to evict;
 //! - `volumes`: the trees and their records; `mounts`: the system calls; `blocking`: their threads;
-//! - `events` and `metrics`: Kubernetes events for pods, and Prometheus metrics.
+//! - `events`: follows the pods that wait; `taint`: opens a new host to pods; `metrics`: Prometheus metrics.
 #![cfg(target_os = "linux")]
 #![forbid(unsafe_code)]
 
@@ -34,6 +34,7 @@ mod preparation;
 mod program;
 mod request;
 mod store;
+mod taint;
 mod volumes;
 
 pub use options::PluginOptions;

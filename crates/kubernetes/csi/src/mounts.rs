@@ -6,6 +6,9 @@ use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
 const UNPRIVILEGED: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV);
 
+/// The SELinux context that every container may read. The store's own files have one that none may.
+const CONTEXT: &str = "context=system_u:object_r:container_file_t:s0";
+
 /// Returns whether a file system is mounted at `path`.
 pub(crate) fn is_mounted(path: &Path) -> io::Result<bool> {
     let device = match fs::symlink_metadata(path) {
@@ -30,9 +33,19 @@ pub(crate) fn mount_tree(tree: &Path, empty: &Path, target: &Path) -> io::Result
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
         _ => {}
     }
-    let layers = CString::new(format!("lowerdir={}:{}", tree.display(), empty.display()))?;
     let flags = UNPRIVILEGED | MountFlags::RDONLY;
-    Ok(mount("infinicache", target, "overlay", flags, &*layers)?)
+    let mount_with = |options: String| {
+        Ok(mount(
+            "infinicache",
+            target,
+            "overlay",
+            flags,
+            &*CString::new(options)?,
+        )?)
+    };
+    let layers = format!("lowerdir={}:{}", tree.display(), empty.display());
+    // A container cannot tell whether its host has SELinux. Without it, or without that type, the kernel refuses.
+    mount_with(format!("{layers},{CONTEXT}")).or_else(|_| mount_with(layers))
 }
 
 /// Mounts a tmpfs at `path`, unless an earlier process has. It has no limit of its own, because that could not be

@@ -29,6 +29,14 @@ pub struct PluginOptions {
     #[arg(long, value_name = "SIZE")]
     pub(crate) size_limit: Option<ByteSize>,
 
+    /// Share of the file system's space and inodes that copies leave free, so that the kubelet evicts no pods
+    #[arg(long, value_name = "PERCENT", default_value_t = 20, value_parser = clap::value_parser!(u8).range(1..100))]
+    pub(crate) keep_free_percent: u8,
+
+    /// Key of a taint to remove from this host once the kubelet has registered the plug-in
+    #[arg(long, value_name = "KEY")]
+    pub(crate) startup_taint: Option<String>,
+
     /// URL of the S3 or mirror port of a cache that any pod may use, besides those of the operator
     #[arg(long, value_name = "URL", value_delimiter = ',')]
     pub(crate) allow_cache: Vec<String>,

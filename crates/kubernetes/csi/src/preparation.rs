@@ -10,13 +10,13 @@ use std::{
     collections::HashMap,
     sync::{
         Arc, Weak,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
 
 use infinicache_client::{
-    BucketOptions,
+    BucketClient, BucketOptions, ErrorKind, ListOptions, Name,
     directory::{DirectoryOptions, Event, Manifest, Source},
 };
 use infinicache_daemon::units::format_size;
@@ -39,9 +39,9 @@ use crate::{
     volumes::VolumeRecord,
 };
 
-/// The batches that one cache supplies concurrently. Each has up to 384 MiB in transit. Volumes take turns, so a small
-/// model waits only for some batches of a large one.
-const BATCHES_PER_CACHE: usize = 2;
+/// The batches that one cache supplies concurrently to the volumes of one size class, which take turns. Each has up to
+/// 384 MiB in transit, and the small classes less, so a cache takes at most 1.7 GiB of memory.
+const BATCHES_PER_CLASS: usize = 2;
 
 /// How often a volume starts again because its source has changed, before the kubelet's longer pauses take over.
 const RESTARTS: u32 = 5;
@@ -53,8 +53,8 @@ pub(crate) struct Preparer {
     caches: Caches,
     store: Arc<FileStore>,
     metrics: Arc<PluginMetrics>,
-    /// The permits for batches, by the identity of each cache that is in use. A slow cache delays no other.
-    permits: Mutex<HashMap<String, Weak<Semaphore>>>,
+    /// The permits for batches, by the identity of a cache and a size class. A slow cache delays no other.
+    permits: Mutex<HashMap<(String, usize), Weak<Semaphore>>>,
 }
 
 /// The version that a pod had before its volume lost its mount.
@@ -80,6 +80,8 @@ pub(crate) enum Prepared {
 #[derive(Default)]
 pub(crate) struct FillProgress {
     hold: Mutex<Weak<Hold>>,
+    /// Whether it waits for a permit.
+    is_queued: AtomicBool,
     /// The end of the hub's latest rate limit.
     limited_until: watch::Sender<Option<Instant>>,
 }
@@ -94,10 +96,15 @@ impl FillProgress {
                 "waiting {seconds} s for the end of the hub's rate limit, to fetch {source:?}"
             );
         }
+        let state = if self.is_queued.load(Relaxed) {
+            "queued behind other volumes on this host, to fetch"
+        } else {
+            "fetching"
+        };
         let hold = self.hold.lock().upgrade();
         match hold.map(|hold| hold.progress()) {
             Some((done, total)) => format!(
-                "fetching {source:?}: {} of {}",
+                "{state} {source:?}: {} of {}",
                 format_size(done),
                 format_size(total)
             ),
@@ -139,10 +146,9 @@ impl Preparer {
         let cache = self.caches.permit(volume, options).await?;
         // Another cache cannot authorize the files of the first.
         let previous = previous.filter(|previous| previous.cache == cache.identity);
-        let name = match &previous {
-            Some(previous) if !previous.has_tree => &previous.url,
-            _ => &volume.selection.source,
-        };
+        let name = previous
+            .as_ref()
+            .map_or(&volume.selection.source, |previous| &previous.url);
         let written = Arc::new(AtomicU64::new(0));
         let source = Source::new(&cache.client, name, options_of(volume, written.clone()));
         let fetcher = Fetcher {
@@ -152,7 +158,9 @@ impl Preparer {
             written,
         };
         if previous.is_some_and(|previous| previous.has_tree) {
-            return fetcher.resolve().await.map(|_| Prepared::Unchanged);
+            let authorized = fetcher.authorize(&cache.client).await;
+            authorized.map_err(|error| fetcher.failed(&error))?;
+            return Ok(Prepared::Unchanged);
         }
         let mut backoff = RESTART_DELAY;
         loop {
@@ -171,14 +179,19 @@ impl Preparer {
         progress: &FillProgress,
     ) -> Result<Prepared, Failure> {
         // This proves the pod's access, so it comes before any use of the store.
-        let manifest = fetcher.resolve().await?;
+        let resolved = fetcher.source.resolve().await;
+        let manifest = resolved.map_err(|error| fetcher.failed(&error))?;
         manifest.check().map_err(|error| fetcher.failed(&error))?;
         let files = fetcher.stored_files(&manifest);
         let store = self.store.clone();
         let hold = Arc::new(blocking(move || store.hold(files)).await?);
         *progress.hold.lock() = Arc::downgrade(&hold);
 
-        self.fill(fetcher, &hold, &manifest, progress).await?;
+        tokio::select! {
+            biased;
+            filled = self.fill(fetcher, &hold, &manifest, progress) => filled?,
+            failure = self.store.overdrawn() => return Err(failure),
+        }
         if fetcher.source.found_nodes_unreachable() {
             self.metrics.indirect_fills.inc();
             warn!(
@@ -209,13 +222,15 @@ impl Preparer {
         manifest: &Manifest,
         progress: &FillProgress,
     ) -> Result<(), Failure> {
-        let permits = self.permits_of(fetcher.cache);
+        let permits = self.permits_of((fetcher.cache.to_owned(), hold.size_class()));
         loop {
+            progress.is_queued.store(true, Relaxed);
             let permit = tokio::select! {
                 biased;
                 () = hold.completed() => return Ok(()),
                 permit = permits.acquire() => permit,
             };
+            progress.is_queued.store(false, Relaxed);
             // Subscribing first means that no claim can end unnoticed between the look and the wait.
             let mut claims = hold.watch_claims();
             fetcher.written.store(0, Relaxed);
@@ -245,12 +260,12 @@ impl Preparer {
         }
     }
 
-    fn permits_of(&self, cache: &str) -> Arc<Semaphore> {
+    fn permits_of(&self, queue: (String, usize)) -> Arc<Semaphore> {
         let mut all = self.permits.lock();
         all.retain(|_, permits| permits.strong_count() > 0);
-        all.get(cache).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let permits = Arc::new(Semaphore::new(BATCHES_PER_CACHE));
-            all.insert(cache.to_owned(), Arc::downgrade(&permits));
+        all.get(&queue).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let permits = Arc::new(Semaphore::new(BATCHES_PER_CLASS));
+            all.insert(queue, Arc::downgrade(&permits));
             permits
         })
     }
@@ -261,11 +276,34 @@ impl Fetcher<'_> {
         Failure::of_source(&self.volume.selection.source, error)
     }
 
-    async fn resolve(&self) -> Result<Manifest, Failure> {
-        self.source
-            .resolve()
-            .await
-            .map_err(|error| self.failed(&error))
+    /// Checks that the pod may still read the version that it has, which need not exist any more.
+    async fn authorize(&self, client: &BucketClient) -> Result<(), infinicache_client::Error> {
+        match self.source.resolve().await {
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            resolved => return resolved.map(drop),
+        }
+        // Any server can say that something is missing, and a hub says it to those who may not see it. So only a
+        // request that succeeds counts.
+        match Name::parse(&self.volume.selection.source)? {
+            Name::Repository(repository) => {
+                let whole = format!("hf://{}", repository.full_name());
+                let options = with_token(self.volume, DirectoryOptions::default());
+                Source::new(client, &whole, options)?
+                    .resolve()
+                    .await
+                    .map(drop)
+            }
+            name => {
+                let bucket = client.bucket(name.object().expect("the source is valid").bucket);
+                match bucket.list(&ListOptions::default().limit(1)).await {
+                    // A gateway tells this only to a key that has the grant.
+                    Err(error) if error.kind() == ErrorKind::NotFound => {
+                        client.list_buckets().await.map(drop)
+                    }
+                    listed => listed.map(drop),
+                }
+            }
+        }
     }
 
     /// Names the files of `manifest` for the store.
@@ -322,6 +360,10 @@ fn options_of(volume: &VolumeRequest, written: Arc<AtomicU64>) -> DirectoryOptio
     for pattern in &volume.selection.exclude {
         options = options.exclude(pattern);
     }
+    with_token(volume, options)
+}
+
+fn with_token(volume: &VolumeRequest, options: DirectoryOptions) -> DirectoryOptions {
     match &volume.login.hub_token {
         Some(token) => options.hub_token(token),
         None => options,

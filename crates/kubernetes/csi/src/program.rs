@@ -1,11 +1,6 @@
 //! Starts the plug-in, and stops it. Mounts outlive it, and a fill that it abandons resumes at its last batch.
 
-use std::{
-    fs,
-    future::pending,
-    sync::{Arc, atomic::Ordering::Relaxed},
-    time::Duration,
-};
+use std::{fs, future::pending, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use axum::{Router, extract::State, routing::get};
@@ -14,7 +9,7 @@ use infinicache_daemon::{pages, units::format_size};
 use infinicache_socket::Keepalive;
 use kube::{Client, Config};
 use rustix::fs::Mode;
-use tokio::{net::UnixListener, time};
+use tokio::{net::UnixListener, sync::watch, time};
 use tracing::info;
 
 use crate::{
@@ -28,11 +23,13 @@ use crate::{
     options::{Medium, PluginOptions},
     preparation::Preparer,
     store::{FileStore, unless_missing},
+    taint,
     volumes::Volumes,
 };
 
-/// How often the plug-in looks for volumes whose pods are gone.
-const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
+/// How often the plug-in checks the free space, and looks for volumes whose pods are gone. The kubelet checks the
+/// space every 10 s.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Serves the kubelet until `stopped` completes.
 ///
@@ -45,7 +42,7 @@ pub async fn run(options: PluginOptions, stopped: impl Future<Output = ()>) -> R
     let services = Arc::new(Services {
         driver: Arc::new(open_driver(&options)?),
         host: options.node_name,
-        is_registered: false.into(),
+        is_registered: watch::Sender::new(false),
     });
 
     let admin = infinicache_socket::listen(options.admin_listen, Keepalive::INTERNAL).await;
@@ -56,6 +53,17 @@ pub async fn run(options: PluginOptions, stopped: impl Future<Output = ()>) -> R
         pending(),
     ));
     tokio::spawn(sweep(services.driver.clone()));
+    if let Some(key) = options.startup_taint {
+        let api = services.driver.events.api.clone();
+        let api = api.context("--startup-taint requires a Kubernetes cluster")?;
+        let is_registered = services.is_registered.subscribe();
+        tokio::spawn(taint::remove(
+            api,
+            services.host.clone(),
+            key,
+            is_registered,
+        ));
+    }
 
     // The kubelet watches this directory, and registers whatever listens on a new socket there. It then sends the
     // percent-encoded path as the HTTP authority. That is only valid, and accepted by h2, as the part before an `@`.
@@ -103,8 +111,14 @@ fn open_driver(options: &PluginOptions) -> Result<Driver> {
     let failed = || format!("cannot open --store-dir {:?}", options.store_dir);
     let metrics = Arc::new(PluginMetrics::new());
     let volumes = Volumes::open(&options.store_dir, options.medium).with_context(failed)?;
-    let store = FileStore::open(volumes.store_root(), limit, metrics.evicted.clone())
-        .with_context(failed)?;
+    let reserve = options.keep_free_percent;
+    let store = FileStore::open(
+        volumes.store_root(),
+        limit,
+        reserve,
+        metrics.evicted.clone(),
+    );
+    let store = store.with_context(failed)?;
     let caches = Caches::new(&options.allow_cache, api.clone());
     let host = options.node_name.clone();
     let driver = Driver {
@@ -131,7 +145,7 @@ async fn sweep(driver: Arc<Driver>) {
 
 fn routes(services: Arc<Services>) -> Router {
     let readiness = async |State(services): State<Arc<Services>>| {
-        if services.is_registered.load(Relaxed) {
+        if *services.is_registered.borrow() {
             (StatusCode::OK, "ok\n")
         } else {
             let text = "the kubelet has not registered the plug-in: check volumes.kubeletDir\n";

@@ -22,12 +22,15 @@ use std::{
 use infinicache_daemon::units::format_size;
 use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::counter::Counter;
-use tokio::{sync::watch, task::spawn_blocking};
+use tokio::{
+    sync::{Notify, watch},
+    task::spawn_blocking,
+};
 use tracing::warn;
 
 use crate::{
     failure::Failure,
-    ledger::{Ledger, Shortage, StoredFile, Totals},
+    ledger::{Ledger, Room, Shortage, StoredFile, Totals, size_class},
 };
 
 const FILES: &str = "files";
@@ -36,13 +39,22 @@ const SCRATCH: &str = "scratch";
 /// The number of files that are synced concurrently, so that they share the commits of the file system's journal.
 const CONCURRENT_SYNCS: usize = 16;
 
+const FREE_SOME: &str =
+    "free some, or change the chart's volumes.storeDir or volumes.keepFreePercent";
+
 /// The files of one medium.
 pub(crate) struct FileStore {
     root: PathBuf,
+    /// The percentage of the file system's space and inodes that is left free.
+    reserve_percent: u8,
     /// Held while a file gets or loses its name, so that an eviction cannot remove a file that was fetched again.
     ledger: Mutex<Ledger>,
     /// Notified when a claim ends.
     settled: watch::Sender<()>,
+    /// Notified when the reserve has been touched, and nothing is left to evict.
+    overdrawn: Notify,
+    /// The number of evictions whose files still take space.
+    evictions: AtomicUsize,
     next_scratch: AtomicU64,
     evicted_bytes: Counter,
 }
@@ -78,6 +90,7 @@ impl FileStore {
     pub(crate) fn open(
         root: PathBuf,
         limit: Option<u64>,
+        reserve_percent: u8,
         evicted_bytes: Counter,
     ) -> io::Result<Arc<Self>> {
         remove_tree(&root.join(SCRATCH))?;
@@ -97,11 +110,14 @@ impl FileStore {
         found.sort_by_key(|(changed_at, _)| *changed_at);
         let files = Vec::from_iter(found.into_iter().map(|(_, file)| file));
         let stored: u64 = files.iter().map(|file| file.size).sum();
-        let limit = limit.unwrap_or((free_bytes(&root)? + stored) / 2);
+        let limit = limit.unwrap_or((room_in(&root, 0)?.bytes as u64 + stored) / 2);
         Ok(Arc::new(Self {
             root,
+            reserve_percent,
             ledger: Mutex::new(Ledger::new(limit, files)),
             settled: watch::Sender::new(()),
+            overdrawn: Notify::new(),
+            evictions: AtomicUsize::new(0),
             next_scratch: AtomicU64::new(0),
             evicted_bytes,
         }))
@@ -120,9 +136,10 @@ impl FileStore {
     /// Holds `files`, and evicts others if they need the room.
     pub(crate) fn hold(self: &Arc<Self>, files: Vec<StoredFile>) -> Result<Hold, Failure> {
         let mut ledger = self.ledger.lock();
-        let free = free_bytes(&self.root).map_err(Failure::cannot("read the store"))?;
-        let evicted = ledger.hold(&files, free).map_err(no_room)?;
-        self.discard(&evicted, ledger);
+        let room = room_in(&self.root, self.reserve_percent);
+        let room = room.map_err(Failure::cannot("read the store"))?;
+        ledger.hold(&files, room).map_err(no_room)?;
+        self.discard(&ledger.trim(room), ledger);
         Ok(Hold::new(self.clone(), files))
     }
 
@@ -130,14 +147,31 @@ impl FileStore {
     pub(crate) fn adopt(self: &Arc<Self>, mut files: Vec<StoredFile>) -> Hold {
         let mut ledger = self.ledger.lock();
         files.retain(|file| ledger.is_present(file));
-        ledger.hold(&files, 0).expect("present files need no room");
+        let held = ledger.hold(&files, Room::default());
+        held.expect("present files need no room");
         Hold::new(self.clone(), files)
     }
 
-    /// Evicts the unused files that exceed a lowered limit.
-    pub(crate) fn trim(&self) {
+    /// Evicts the unused files that exceed a lowered limit, or whose space others have come to need.
+    pub(crate) fn trim(&self) -> io::Result<()> {
         let mut ledger = self.ledger.lock();
-        self.discard(&ledger.trim(), ledger);
+        // The space that an eviction is about to free would be freed twice.
+        if self.evictions.load(Relaxed) > 0 {
+            return Ok(());
+        }
+        let room = room_in(&self.root, self.reserve_percent)?;
+        let evicted = ledger.trim(room);
+        if room.is_overdrawn() && evicted.is_empty() {
+            self.overdrawn.notify_waiters();
+        }
+        self.discard(&evicted, ledger);
+        Ok(())
+    }
+
+    /// Waits until fills must stop, because others have taken the space that was reserved for them.
+    pub(crate) async fn overdrawn(&self) -> Failure {
+        self.overdrawn.notified().await;
+        Failure::NoRoom(format!("the file system has filled up; {FREE_SOME}"))
     }
 
     /// Deletes evicted files. They only lose their names under the lock, because deleting a terabyte takes a while.
@@ -159,11 +193,13 @@ impl FileStore {
             }
             self.evicted_bytes.inc_by(size);
         }
+        self.evictions.fetch_add(1, Relaxed);
         drop(ledger);
         // The caller is about to use the room.
         if let Ok(trash) = &trash {
             delete_scratch(&trash.0);
         }
+        self.evictions.fetch_sub(1, Relaxed);
     }
 
     fn path_of(&self, id: &str) -> PathBuf {
@@ -208,6 +244,11 @@ impl Hold {
         (self.store.ledger.lock().arrived(&self.files), total)
     }
 
+    /// Returns the size class of what remains to be fetched.
+    pub(crate) fn size_class(&self) -> usize {
+        size_class(self.store.ledger.lock().unwritten(&self.files))
+    }
+
     pub(crate) fn is_complete(&self) -> bool {
         self.first_missing(&self.store.ledger.lock()) == self.files.len()
     }
@@ -237,7 +278,11 @@ impl Hold {
     /// Gives the files of a complete hold their `names` in `directory`, which must be valid relative paths.
     pub(crate) fn link(&self, names: &[&str], directory: &Path) -> io::Result<()> {
         for (file, name) in self.files.iter().zip(names) {
-            fs::hard_link(self.store.path_of(&file.id), with_parents(directory, name)?)?;
+            let stored = self.store.path_of(&file.id);
+            // Most files follow another of their directory.
+            if fs::hard_link(&stored, directory.join(name)).is_err() {
+                fs::hard_link(&stored, with_parents(directory, name)?)?;
+            }
         }
         Ok(())
     }
@@ -337,16 +382,30 @@ fn no_room(shortage: Shortage) -> Failure {
             format_size(limit)
         ),
         Shortage::FileSystem { needed, available } => format!(
-            "the volume needs {} more, but the file system has {}; free some, or change the chart's volumes.storeDir",
+            "the volume needs {} more, but the file system has {} beyond its reserve; {FREE_SOME}",
             format_size(needed),
             format_size(available)
         ),
+        Shortage::Inodes => format!("the file system has too few inodes; {FREE_SOME}"),
     })
 }
 
-fn free_bytes(path: &Path) -> io::Result<u64> {
+/// Returns what the file system at `path` has free beyond `reserve_percent`.
+fn room_in(path: &Path, reserve_percent: u8) -> io::Result<Room> {
     let space = rustix::fs::statvfs(path)?;
-    Ok(space.f_bavail.saturating_mul(space.f_frsize))
+    let beyond_reserve = |free: u64, total: u64| {
+        i128::from(free) - i128::from(total) * i128::from(reserve_percent) / 100
+    };
+    // As for `df`, the blocks that only root may use do not count.
+    let blocks = space.f_blocks.saturating_sub(space.f_bfree) + space.f_bavail;
+    Ok(Room {
+        bytes: beyond_reserve(space.f_bavail, blocks) * i128::from(space.f_frsize),
+        inodes: match space.f_files {
+            // The file system has no limit.
+            0 => u64::MAX.into(),
+            total => beyond_reserve(space.f_ffree, total),
+        },
+    })
 }
 
 /// Returns the path of `name` in `directory`, and creates its parents.

@@ -81,7 +81,7 @@ async fn assert_reused(archive: &Archive) {
     let requests: Requests = archive.json("requests.json");
     let metrics = Arc::new(PluginMetrics::new());
     let volumes = Volumes::open(&archive.path("store"), Medium::Disk).unwrap();
-    let store = FileStore::open(volumes.store_root(), None, metrics.evicted.clone()).unwrap();
+    let store = FileStore::open(volumes.store_root(), None, 1, metrics.evicted.clone()).unwrap();
     let records = volumes.recover().unwrap();
     let preparer = Preparer::new(Caches::new(&requests.caches, None), store, metrics.clone());
     let url = archive.serve_listings().await;
