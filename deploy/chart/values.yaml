@@ -15,11 +15,15 @@ resources:
     memory: 64Mi
 tolerations: []
 volumes:
+  affinity: {}
   allowedCaches: []
+  apiServerRanges: []
   enabled: false
   image: ""
+  keepFreePercent: ""
   kubeletDir: /var/lib/kubelet
   medium: Disk
   nodeSelector: {}
   sizeLimit: ""
+  startupTaint: ""
   storeDir: ""

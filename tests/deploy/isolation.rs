@@ -154,6 +154,39 @@ fn volume_plugin_reaches_caches_and_no_other_pods() {
 }
 
 #[test]
+fn volume_plugin_cannot_be_led_to_other_ports() {
+    let open = |values: &str, to: &Endpoint| {
+        let chart = helm::render(&format!("volumes.enabled=true{values}")).unwrap();
+        let template = &one(&chart, "DaemonSet", "infinicache-csi")["spec"]["template"];
+        let plugin = pod(install::NAMESPACE, template["metadata"]["labels"].clone());
+        // The target has no policy of its own.
+        let policies = [one(&chart, "NetworkPolicy", "infinicache-csi")];
+        let is_open = |&number: &u64| {
+            let protocol = "TCP";
+            allows(&policies, &plugin, to, Port { protocol, number })
+        };
+        Vec::from_iter([443, 8443].into_iter().chain(PORTS).filter(is_open))
+    };
+    let host = |address| Endpoint {
+        pod: None,
+        address: Some(address),
+    };
+    assert_eq!(open("", &host("198.51.100.1")), [443, 8443]);
+    for (to, expected) in [
+        (own("proxy"), &[9000, 9001][..]),
+        (own("front"), &[9000, 9001]),
+        (own("node"), &[6382]),
+        (own("operator"), &[]),
+        (own("doorman"), &[]),
+        (host("198.51.100.1"), &[]),
+        (host("192.0.2.1"), &[443, 8443]),
+    ] {
+        let ranges = r#",volumes.apiServerRanges=["192.0.2.0/28"]"#;
+        assert_eq!(open(ranges, &to), expected, "{to:?}");
+    }
+}
+
+#[test]
 fn own_pods_and_configured_namespaces_reach_what_they_need() {
     let prometheus = |namespace| pod(namespace, json!({ "app.kubernetes.io/name": "prometheus" }));
     let activator = |namespace| pod(namespace, json!({ "app": "activator" }));

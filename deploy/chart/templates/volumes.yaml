@@ -16,6 +16,18 @@
 {{- if and (eq $medium "memory") (not $limit) }}
 {{- fail "volumes.medium Memory requires volumes.sizeLimit, which each host's plug-in then requests" }}
 {{- end }}
+{{- $running := lookup "apps/v1" "DaemonSet" .Release.Namespace "infinicache-csi" }}
+{{- $hasMemory := contains (printf `"--medium=memory","--size-limit=%s"` $limit) (toJson (dig "spec" dict $running)) }}
+{{- if and (eq $medium "memory") (not (or $volumes.nodeSelector $volumes.affinity $hasMemory)) }}
+{{- fail (printf "volumes.medium Memory takes %s on each host, and preempts pods to get it: choose the hosts with volumes.nodeSelector or volumes.affinity" $limit) }}
+{{- end }}
+{{- $keepFree := dig "keepFreePercent" "" $volumes | toString }}
+{{- if not (regexMatch "^([1-9][0-9]?)?$" $keepFree) }}
+{{- fail (printf "volumes.keepFreePercent %q: expected a number from 1 to 99" $keepFree) }}
+{{- end }}
+{{- if regexMatch "[=: ]" ($volumes.startupTaint | default "") }}
+{{- fail (printf "volumes.startupTaint %q: expected only the taint's key" $volumes.startupTaint) }}
+{{- end }}
 {{- $selector := dict "app.kubernetes.io/name" "infinicache-csi" }}
 {{- $labels := merge (dict "app.kubernetes.io/part-of" "infinicache" "app.kubernetes.io/component" "csi") $selector }}
 {{- $global := dict "name" "infinicache-csi" "labels" $labels }}
@@ -25,7 +37,8 @@ apiVersion: storage.k8s.io/v1
 kind: CSIDriver
 metadata:
   name: infinicache.io
-  labels: {{ toJson $labels }}
+  # Without this label, OpenShift allows inline volumes only in privileged namespaces.
+  labels: {{ merge (dict "security.openshift.io/csi-ephemeral-volume-profile" "restricted") $labels | toJson }}
 spec:
   attachRequired: false
   # The plug-in decides by the pod's namespace and labels whether it may use a cache.
@@ -43,7 +56,8 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: {{ toJson $global }}
 rules:
-  # To check that a Secret names a cache, and that a pod is among its clients. The kubelet supplies the Secret.
+  # To check that a Secret names a cache, and that a pod is among its clients and still exists. The kubelet supplies
+  # the Secret.
   - apiGroups: [infinicache.io]
     resources: [caches]
     verbs: [get]
@@ -54,6 +68,50 @@ rules:
   - apiGroups: [""]
     resources: [events]
     verbs: [create, patch]
+  {{- if .Capabilities.APIVersions.Has "security.openshift.io/v1" }}
+  - apiGroups: [security.openshift.io]
+    resources: [securitycontextconstraints]
+    resourceNames: [privileged]
+    verbs: [use]
+  {{- end }}
+  {{- with $volumes.startupTaint }}
+  # To remove the startup taint.
+  - apiGroups: [""]
+    resources: [nodes]
+    verbs: [get, patch]
+---
+# RBAC would let the plug-in of one host change any host, and so attract or evict every pod.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata: {{ toJson $global }}
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+      - {apiGroups: [""], apiVersions: [v1], operations: [UPDATE], resources: [nodes]}
+  matchConditions:
+    - name: plug-in
+      expression: request.userInfo.username == 'system:serviceaccount:{{ $.Release.Namespace }}:infinicache-csi'
+  validations:
+    - message: the plug-in may change only its own host
+      expression: request.userInfo.extra['authentication.kubernetes.io/node-name'] == [object.metadata.name]
+    - message: the plug-in may only remove its startup taint
+      expression: >-
+        object.spec.?taints.orValue([]) == oldObject.spec.?taints.orValue([]).filter(taint, taint.key != {{ quote . }})
+        {{- range list "labels" "annotations" "ownerReferences" "finalizers" }}
+        && object.metadata.?{{ . }} == oldObject.metadata.?{{ . }}
+        {{- end }}
+        {{- range list "unschedulable" "podCIDRs" "providerID" }}
+        && object.spec.?{{ . }} == oldObject.spec.?{{ . }}
+        {{- end }}
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata: {{ toJson $global }}
+spec:
+  policyName: infinicache-csi
+  validationActions: [Deny]
+  {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -77,7 +135,7 @@ spec:
     matchExpressions:
       - {scopeName: PriorityClass, operator: In, values: [system-node-critical]}
 ---
-# Whoever controls a cache's pods can name any address as a node. This keeps such connections within the caches.
+# Whoever controls a cache's Service or pods can direct the plug-in to any address. This limits where that leads.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata: {{ toJson $metadata }}
@@ -88,20 +146,38 @@ spec:
   ingress:
     - ports: [{protocol: TCP, port: 6380}]
   egress:
+    {{- range $component, $ports := dict "proxy" (list 9000 9001) "front" (list 9000 9001) "node" (list 6382) }}
     - to:
         - namespaceSelector: {}
           podSelector:
-            matchLabels: {app.kubernetes.io/part-of: infinicache}
-    # DNS and the Kubernetes API, whose addresses differ between clusters.
+            matchLabels: {app.kubernetes.io/part-of: infinicache, app.kubernetes.io/component: {{ $component }}}
+      ports:
+        {{- range $ports }}
+        - {protocol: TCP, port: {{ . }}}
+        {{- end }}
+    {{- end }}
+    # A hibernating cache has ports of its own on the doormen, whose policies open only those for S3 and mirrors.
+    - to:
+        - podSelector:
+            matchLabels: {app.kubernetes.io/part-of: infinicache, app.kubernetes.io/component: doorman}
+    # DNS, which may run on the host or in any namespace.
     - ports:
         - {protocol: UDP, port: 53}
         - {protocol: TCP, port: 53}
         - {protocol: UDP, port: 5353}
         - {protocol: TCP, port: 5353}
+    # The Kubernetes API. The chart cannot look up its addresses, because managed control planes change them.
+    - ports:
         - {protocol: TCP, port: 443}
         - {protocol: TCP, port: 6443}
         - {protocol: TCP, port: 8443}
         - {protocol: TCP, port: 16443}
+      {{- with $volumes.apiServerRanges }}
+      to:
+        {{- range . }}
+        - ipBlock: {cidr: {{ quote . }}}
+        {{- end }}
+      {{- end }}
 ---
 apiVersion: apps/v1
 kind: DaemonSet
@@ -123,6 +199,18 @@ spec:
       priorityClassName: system-node-critical
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
       nodeSelector: {{ merge (dict "kubernetes.io/os" "linux") ($volumes.nodeSelector | default dict) | toJson }}
+      {{- with $volumes.affinity }}
+      affinity: {{ toJson . }}
+      {{- else }}
+      # Virtual hosts run no privileged pods, and `helm --wait` would wait for them.
+      affinity:
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+              - matchExpressions:
+                  - {key: eks.amazonaws.com/compute-type, operator: NotIn, values: [fargate]}
+                  - {key: type, operator: NotIn, values: [virtual-kubelet]}
+      {{- end }}
       # Hosts with GPUs are usually tainted.
       tolerations: [{operator: Exists}]
       containers:
@@ -135,6 +223,12 @@ spec:
             - --medium={{ $medium }}
             {{- if $limit }}
             - --size-limit={{ $limit }}
+            {{- end }}
+            {{- if $keepFree }}
+            - --keep-free-percent={{ $keepFree }}
+            {{- end }}
+            {{- with $volumes.startupTaint }}
+            - {{ print "--startup-taint=" . | quote }}
             {{- end }}
             {{- range $volumes.allowedCaches }}
             - {{ print "--allow-cache=" . | quote }}

@@ -107,8 +107,12 @@ pub fn values() -> Value {
             "storeDir": "",
             "medium": "Disk",
             "sizeLimit": "",
+            "keepFreePercent": "",
             "allowedCaches": [],
+            "apiServerRanges": [],
             "nodeSelector": {},
+            "affinity": {},
+            "startupTaint": "",
         },
     })
 }
