@@ -43,12 +43,14 @@ pub struct CacheFacts {
 }
 
 impl CacheFacts {
-    /// Returns whether the cluster has the operator or any `Cache`.
+    /// Returns whether the cluster has the operator, any `Cache`, or a pod that waits for the CSI plug-in.
     pub fn is_installed(&self) -> bool {
         let programs = self.programs.iter().flatten();
-        self.caches
-            .as_ref()
-            .is_ok_and(|caches| caches.len() + programs.count() > 0)
+        self.volumes.stranded.iter().flatten().count() > 0
+            || self
+                .caches
+                .as_ref()
+                .is_ok_and(|caches| caches.len() + programs.count() > 0)
     }
 }
 
@@ -75,7 +77,7 @@ pub fn check_caches(facts: &CacheFacts) -> Vec<Finding> {
                 let advice = "install the operator: kubectl apply -k deploy/operator";
                 Finding::bad("caches", "the Cache resource type is not installed", advice)
             };
-            return unseen("caches", error, missing);
+            return [unseen("caches", error, missing), facts.volumes.check()].concat();
         }
     };
     let mut findings = Vec::new();

@@ -1,4 +1,7 @@
-//! Checks the CSI plug-in. Its pods are ready once their kubelets have registered them.
+//! Checks the CSI plug-in, and finds the pods that wait for it. Its own pods are ready once their kubelets have
+//! registered them.
+
+use std::collections::BTreeSet;
 
 use infinicache_operator::names::{COMPONENT, VOLUME_PLUGIN};
 use kube::{
@@ -9,12 +12,16 @@ use kube::{
 use super::{
     checks::unseen::unseen,
     examine::with_timeout,
-    facts::{FetchError, Fetched},
+    facts::{Condition, FetchError, Fetched, condition, text_at},
     finding::Finding,
 };
 
 const SUBJECT: &str = "volume plug-in";
 const DRIVER: &str = "infinicache.io";
+const INSTALL: &str = "upgrade the chart with volumes.enabled=true, and check volumes.nodeSelector";
+
+/// The number of objects in one response. The largest clusters have 300 such pages of pods.
+const PAGE: u32 = 500;
 
 /// The objects of the plug-in.
 #[derive(Clone, Debug)]
@@ -22,6 +29,8 @@ pub(super) struct VolumeFacts {
     driver: Fetched<DynamicObject>,
     /// Hosts whose kubelets have different directories need a DaemonSet for each.
     daemon_sets: Fetched<Vec<DynamicObject>>,
+    /// The pods that have a volume on a host without a ready plug-in, as `NAMESPACE/NAME on HOST`.
+    pub(super) stranded: Fetched<Vec<String>>,
 }
 
 impl VolumeFacts {
@@ -36,19 +45,40 @@ impl VolumeFacts {
         Self {
             driver: with_timeout(api("storage.k8s.io", "CSIDriver").get(DRIVER)).await,
             daemon_sets: daemon_sets.map(|list| list.items),
+            stranded: stranded_pods(api("", "PersistentVolume"), api("", "Pod")).await,
         }
     }
 
-    /// Returns the findings, of which there are none if the plug-in is not installed.
+    /// Returns the findings, of which there are none if the plug-in is neither installed nor needed.
     pub(super) fn check(&self) -> Vec<Finding> {
-        let install = "upgrade the chart with volumes.enabled=true, and check volumes.nodeSelector";
-        let no_host = || Finding::bad(SUBJECT, "runs on no host", install);
+        let mut findings = self.check_plugin();
+        match &self.stranded {
+            Ok(pods) if !pods.is_empty() => {
+                let found = format!(
+                    "is missing for {} of the pods with volumes, which can neither start nor end: {}",
+                    pods.len(),
+                    pods[..pods.len().min(5)].join(", ")
+                );
+                findings.push(Finding::bad(SUBJECT, found, INSTALL));
+            }
+            Err(error) if self.driver.is_ok() => {
+                let found = format!("pods that wait for it: {error}");
+                let advice = "retry with the right to list all pods and PersistentVolumes";
+                findings.push(Finding::unknown(SUBJECT, found, advice));
+            }
+            _ => {}
+        }
+        findings
+    }
+
+    fn check_plugin(&self) -> Vec<Finding> {
+        let no_host = || Finding::bad(SUBJECT, "runs on no host", INSTALL);
         let daemon_sets = match (&self.driver, &self.daemon_sets) {
             (Ok(_), Ok(daemon_sets)) => daemon_sets,
             (Ok(_), Err(error)) => return unseen(SUBJECT, error, no_host),
             (Err(FetchError::Missing), Ok(daemon_sets)) if !daemon_sets.is_empty() => {
                 let found = format!("the CSIDriver {DRIVER} is missing");
-                return vec![Finding::bad(SUBJECT, found, install)];
+                return vec![Finding::bad(SUBJECT, found, INSTALL)];
             }
             (Err(FetchError::Missing), _) => return Vec::new(),
             (Err(error), _) => return unseen(SUBJECT, error, no_host),
@@ -74,5 +104,62 @@ impl VolumeFacts {
             daemon_sets[0].namespace().unwrap_or_default()
         );
         vec![Finding::bad(SUBJECT, found, &advice)]
+    }
+}
+
+async fn stranded_pods(
+    volumes: Api<DynamicObject>,
+    pods: Api<DynamicObject>,
+) -> Fetched<Vec<String>> {
+    let mut claims = BTreeSet::new();
+    for_each(volumes, |volume| {
+        if volume.data["spec"]["csi"]["driver"] == DRIVER {
+            let claim = |field| text_at(volume, &format!("/spec/claimRef/{field}"));
+            claims.extend(claim("namespace").zip(claim("name")));
+        }
+    })
+    .await?;
+    let mut served_hosts = BTreeSet::new();
+    let mut users = Vec::new();
+    for_each(pods, |pod| {
+        let Some(host) = text_at(pod, "/spec/nodeName") else {
+            return;
+        };
+        let namespace = pod.namespace().unwrap_or_default();
+        let is_ours = |volume: &serde_json::Value| {
+            let claim = volume["persistentVolumeClaim"]["claimName"].as_str();
+            volume["csi"]["driver"] == DRIVER
+                || claim.is_some_and(|claim| claims.contains(&(namespace.clone(), claim.into())))
+        };
+        // The kubelet has removed the volumes of a finished pod, unless that is why its deletion lasts.
+        let is_finished = matches!(
+            pod.data["status"]["phase"].as_str(),
+            Some("Succeeded" | "Failed")
+        ) && pod.metadata.deletion_timestamp.is_none();
+        let mut volumes = pod.data["spec"]["volumes"].as_array().into_iter().flatten();
+        let has_label = |label, value| pod.labels().get(label).is_some_and(|own| own == value);
+        if !is_finished && volumes.any(is_ours) {
+            users.push((format!("{namespace}/{} on {host}", pod.name_any()), host));
+        } else if has_label("app.kubernetes.io/name", "infinicache-csi")
+            && condition(pod, "Ready") == Condition::True
+        {
+            served_hosts.insert(host);
+        }
+    })
+    .await?;
+    users.retain(|(_, host)| !served_hosts.contains(host));
+    Ok(users.into_iter().map(|(pod, _)| pod).collect())
+}
+
+/// Visits all objects of one kind, a page at a time.
+async fn for_each(api: Api<DynamicObject>, mut visit: impl FnMut(&DynamicObject)) -> Fetched<()> {
+    let mut which = ListParams::default().limit(PAGE);
+    loop {
+        let page = with_timeout(api.list(&which)).await?;
+        page.items.iter().for_each(&mut visit);
+        which.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
+        if which.continue_token.is_none() {
+            return Ok(());
+        }
     }
 }

@@ -13,6 +13,8 @@ use super::{
 const PROGRAMS: &str = "/apis/apps/v1/deployments";
 const PLUGINS: &str = "/apis/apps/v1/daemonsets";
 const DRIVER: &str = "/apis/storage.k8s.io/v1/csidrivers/infinicache.io";
+const ALL_PODS: &str = "/api/v1/pods";
+const VOLUMES: &str = "/api/v1/persistentvolumes";
 pub(super) const CACHES: &str = "/apis/infinicache.io/v1alpha1/caches";
 
 fn program(name: &str, is_available: bool) -> Value {
@@ -42,7 +44,9 @@ pub(super) fn cache(conditions: &[[&str; 3]]) -> Value {
 
 fn without_volumes() -> Cluster {
     let mut cluster = Cluster(BTreeMap::new());
-    cluster.has(PLUGINS, list([]));
+    for path in [PLUGINS, ALL_PODS, VOLUMES] {
+        cluster.has(path, list([]));
+    }
     cluster.refuses(DRIVER, StatusCode::NOT_FOUND.as_u16());
     cluster
 }
@@ -101,6 +105,71 @@ async fn volume_plugin_must_be_ready_on_its_hosts() {
         let expected = expected.map(|found| format!("bad volume plug-in: {found}"));
         assert_eq!(problems_in(&cluster).await, Vec::from_iter(expected));
     }
+}
+
+#[tokio::test]
+async fn pods_that_wait_for_a_missing_plugin_are_found() {
+    let pod = |name: &str, host: Option<&str>, volume: &Value, phase: &str| {
+        json!({
+            "metadata": { "name": name, "namespace": "acme" },
+            "spec": { "nodeName": host, "volumes": [{ "emptyDir": {} }, volume] },
+            "status": { "phase": phase },
+        })
+    };
+    let plugin = |host: &str, ready: &str| {
+        json!({
+            "metadata": { "labels": { "app.kubernetes.io/name": "infinicache-csi" } },
+            "spec": { "nodeName": host },
+            "status": { "conditions": [{ "type": "Ready", "status": ready }] },
+        })
+    };
+    let bound = |driver: &str, namespace: &str, name: &str| {
+        let claim = json!({ "namespace": namespace, "name": name });
+        json!({ "metadata": {}, "spec": { "csi": { "driver": driver }, "claimRef": claim } })
+    };
+    let inline = |driver: &str| json!({ "csi": { "driver": driver } });
+    let claim = |name: &str| json!({ "persistentVolumeClaim": { "claimName": name } });
+    let ours = inline("infinicache.io");
+    let mut ending = pod("ending", Some("c"), &ours, "Failed");
+    ending["metadata"]["deletionTimestamp"] = json!("2020-01-01T00:00:00Z");
+    let pods = [
+        pod("served", Some("a"), &ours, "Running"),
+        plugin("a", "True"),
+        plugin("b", "False"),
+        pod("starting", Some("b"), &ours, "Pending"),
+        pod("claimant", Some("c"), &claim("model"), "Running"),
+        ending,
+        pod("finished", Some("c"), &ours, "Succeeded"),
+        pod("unscheduled", None, &ours, "Pending"),
+        pod("other-driver", Some("c"), &inline("example.com"), "Pending"),
+        pod("other-claim", Some("c"), &claim("data"), "Pending"),
+    ];
+    let volumes = [
+        bound("infinicache.io", "acme", "model"),
+        bound("infinicache.io", "other", "data"),
+        bound("example.com", "acme", "data"),
+    ];
+    // As after `helm uninstall`, nothing else of the installation is left.
+    let mut cluster = without_volumes();
+    cluster.has(PROGRAMS, list([])).refuses(CACHES, 404);
+    cluster.has(ALL_PODS, list(pods));
+    cluster.has(VOLUMES, list(volumes));
+    assert!(examine_caches(&cluster.served().0).await.is_installed());
+    assert_eq!(
+        problems_in(&cluster).await[1..],
+        [
+            "bad volume plug-in: is missing for 3 of the pods with volumes, which can neither start nor end: \
+             acme/starting on b, acme/claimant on c, acme/ending on c"
+        ]
+    );
+
+    cluster.refuses(ALL_PODS, 403);
+    assert_eq!(problems_in(&cluster).await.len(), 1);
+    cluster.has(DRIVER, json!({ "metadata": {} }));
+    assert_eq!(
+        problems_in(&cluster).await.last().unwrap(),
+        "unknown volume plug-in: pods that wait for it: no permission to check"
+    );
 }
 
 #[tokio::test]
