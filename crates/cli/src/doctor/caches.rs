@@ -46,11 +46,9 @@ impl CacheFacts {
     /// Returns whether the cluster has the operator, any `Cache`, or a pod that waits for the CSI plug-in.
     pub fn is_installed(&self) -> bool {
         let programs = self.programs.iter().flatten();
-        self.volumes.stranded.iter().flatten().count() > 0
-            || self
-                .caches
-                .as_ref()
-                .is_ok_and(|caches| caches.len() + programs.count() > 0)
+        let is_operated = |caches: &Vec<_>| caches.len() + programs.count() > 0;
+        let has_stranded_pods = self.volumes.stranded.iter().any(|pods| !pods.is_empty());
+        has_stranded_pods || self.caches.as_ref().is_ok_and(is_operated)
     }
 }
 

@@ -23,6 +23,8 @@ const INSTALL: &str = "upgrade the chart with volumes.enabled=true, and check vo
 /// The number of objects in one response. The largest clusters have 300 such pages of pods.
 const PAGE: u32 = 500;
 
+type Objects = Api<DynamicObject>;
+
 /// The objects of the plug-in.
 #[derive(Clone, Debug)]
 pub(super) struct VolumeFacts {
@@ -37,7 +39,7 @@ impl VolumeFacts {
     pub(super) async fn examine(client: &Client) -> Self {
         let api = |group, kind| {
             let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(group, "v1", kind));
-            Api::<DynamicObject>::all_with(client.clone(), &resource)
+            Objects::all_with(client.clone(), &resource)
         };
         let labels = format!("app.kubernetes.io/part-of=infinicache,{COMPONENT}={VOLUME_PLUGIN}");
         let which = ListParams::default().labels(&labels);
@@ -54,11 +56,9 @@ impl VolumeFacts {
         let mut findings = self.check_plugin();
         match &self.stranded {
             Ok(pods) if !pods.is_empty() => {
-                let found = format!(
-                    "is missing for {} of the pods with volumes, which can neither start nor end: {}",
-                    pods.len(),
-                    pods[..pods.len().min(5)].join(", ")
-                );
+                let count = pods.len();
+                let names = pods[..count.min(5)].join(", ");
+                let found = format!("is missing for {count} of the pods with volumes: {names}");
                 findings.push(Finding::bad(SUBJECT, found, INSTALL));
             }
             Err(error) if self.driver.is_ok() => {
@@ -84,10 +84,8 @@ impl VolumeFacts {
             (Err(error), _) => return unseen(SUBJECT, error, no_host),
         };
         let count = |field: &str| -> u64 {
-            let counts = daemon_sets
-                .iter()
-                .map(|set| set.data["status"][field].as_u64());
-            counts.flatten().sum()
+            let statuses = daemon_sets.iter().map(|set| &set.data["status"]);
+            statuses.filter_map(|status| status[field].as_u64()).sum()
         };
         let desired = count("desiredNumberScheduled");
         let ready = count("numberReady");
@@ -107,10 +105,7 @@ impl VolumeFacts {
     }
 }
 
-async fn stranded_pods(
-    volumes: Api<DynamicObject>,
-    pods: Api<DynamicObject>,
-) -> Fetched<Vec<String>> {
+async fn stranded_pods(volumes: Objects, pods: Objects) -> Fetched<Vec<String>> {
     let mut claims = BTreeSet::new();
     for_each(volumes, |volume| {
         if volume.data["spec"]["csi"]["driver"] == DRIVER {
@@ -132,17 +127,15 @@ async fn stranded_pods(
                 || claim.is_some_and(|claim| claims.contains(&(namespace.clone(), claim.into())))
         };
         // The kubelet has removed the volumes of a finished pod, unless that is why its deletion lasts.
-        let is_finished = matches!(
-            pod.data["status"]["phase"].as_str(),
-            Some("Succeeded" | "Failed")
-        ) && pod.metadata.deletion_timestamp.is_none();
+        let phase = &pod.data["status"]["phase"];
+        let is_deleted = pod.metadata.deletion_timestamp.is_some();
+        let is_finished = (phase == "Succeeded" || phase == "Failed") && !is_deleted;
         let mut volumes = pod.data["spec"]["volumes"].as_array().into_iter().flatten();
-        let has_label = |label, value| pod.labels().get(label).is_some_and(|own| own == value);
+        let name = pod.labels().get("app.kubernetes.io/name");
+        let is_plugin = name.is_some_and(|name| name == "infinicache-csi");
         if !is_finished && volumes.any(is_ours) {
             users.push((format!("{namespace}/{} on {host}", pod.name_any()), host));
-        } else if has_label("app.kubernetes.io/name", "infinicache-csi")
-            && condition(pod, "Ready") == Condition::True
-        {
+        } else if is_plugin && condition(pod, "Ready") == Condition::True {
             served_hosts.insert(host);
         }
     })
@@ -152,7 +145,7 @@ async fn stranded_pods(
 }
 
 /// Visits all objects of one kind, a page at a time.
-async fn for_each(api: Api<DynamicObject>, mut visit: impl FnMut(&DynamicObject)) -> Fetched<()> {
+async fn for_each(api: Objects, mut visit: impl FnMut(&DynamicObject)) -> Fetched<()> {
     let mut which = ListParams::default().limit(PAGE);
     loop {
         let page = with_timeout(api.list(&which)).await?;

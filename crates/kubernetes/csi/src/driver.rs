@@ -71,12 +71,8 @@ impl Driver {
     }
 
     fn lock(&self, target: &Path) -> Result<OwnedMutexGuard<VolumeSlot>, Failure> {
-        let slot = self
-            .slots
-            .lock()
-            .entry(target.to_owned())
-            .or_default()
-            .clone();
+        let mut slots = self.slots.lock();
+        let slot = slots.entry(target.to_owned()).or_default().clone();
         let busy = |_| Failure::Pending("another call for this volume is in progress".into());
         slot.try_lock_owned().map_err(busy)
     }

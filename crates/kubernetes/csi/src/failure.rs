@@ -9,6 +9,10 @@ use tonic::{Code, Status};
 /// The limit on a message's characters. An event has at most 1 KiB, and the kubelet adds its own text.
 const MAX_MESSAGE_CHARS: usize = 700;
 
+/// The codes after which the kubelet keeps the volume's directory, and will unpublish the volume. Others are final: it
+/// deletes that directory, unless something is mounted there.
+pub(crate) const UNCERTAIN: [Code; 3] = [Code::Aborted, Code::ResourceExhausted, Code::Unavailable];
+
 /// The error of a call.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
@@ -68,15 +72,6 @@ impl Failure {
         }
     }
 
-    /// Returns whether the kubelet deletes the volume's directory after this error, so that no work may continue. After
-    /// the others it keeps that, and will unpublish the volume. It also keeps the mount that causes a conflict.
-    pub(crate) fn is_final(&self) -> bool {
-        matches!(
-            self,
-            Self::Invalid(_) | Self::Denied(_) | Self::Missing(_) | Self::Host(_)
-        )
-    }
-
     /// Returns the conversion of an error that has prevented `action`.
     pub(crate) fn cannot(action: &str) -> impl FnOnce(io::Error) -> Self {
         move |error| Self::of_io(error.kind(), format!("cannot {action}: {error}"))
@@ -110,21 +105,13 @@ impl Failure {
 
 /// Returns `text` as one line of limited length, because servers and tenants choose parts of it.
 pub(crate) fn one_line(text: &str) -> String {
-    let characters = text.chars().take(MAX_MESSAGE_CHARS);
-    characters
-        .map(|character| {
-            if character.is_control() {
-                ' '
-            } else {
-                character
-            }
-        })
-        .collect()
+    let start = String::from_iter(text.chars().take(MAX_MESSAGE_CHARS));
+    start.replace(char::is_control, " ")
 }
 
 impl From<Failure> for Status {
     fn from(failure: Failure) -> Self {
-        // All codes but `ResourceExhausted`, `Unavailable` and `Aborted` are final for the kubelet.
+        // After a final code, no work may continue.
         let code = match failure {
             Failure::Invalid(_) => Code::InvalidArgument,
             Failure::Denied(_) => Code::PermissionDenied,

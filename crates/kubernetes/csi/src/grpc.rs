@@ -6,14 +6,14 @@ use futures_util::stream;
 use http::{HeaderMap, Request, Response};
 use prost::Message;
 use tokio::{net::UnixListener, sync::watch};
-use tonic::{Status, body::Body, server::Grpc, transport::Server};
+use tonic::{Code, Status, body::Body, server::Grpc, transport::Server};
 use tonic_prost::ProstCodec;
 use tower::service_fn;
 use tracing::{error, info};
 
 use crate::{
     driver::Driver,
-    failure::{Failure, one_line},
+    failure::{Failure, UNCERTAIN, one_line},
     messages::{
         DRIVER, HostInfo, PluginInfo, PublishRequest, RegistrationInfo, RegistrationStatus,
         UnpublishRequest,
@@ -133,8 +133,9 @@ impl Services {
             Err(failure) => Err(failure),
         };
         let Err(failure) = result else { return Ok(()) };
-        let is_final = failure.is_final();
         let status = self.refuse(&call.target_path, failure);
+        // Only a volume that is mounted has a conflict, for which CSI prescribes the code.
+        let is_final = !UNCERTAIN.contains(&status.code()) && status.code() != Code::AlreadyExists;
         if !is_final || is_first && unless_missing(fs::remove_dir(&target)).is_ok() {
             return Err(status);
         }

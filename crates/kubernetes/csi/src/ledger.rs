@@ -210,11 +210,8 @@ impl Ledger {
         if needed == 0 {
             return Ok(());
         }
-        let Totals {
-            in_use,
-            unused,
-            limit,
-        } = self.totals();
+        let limit = self.limit;
+        let Totals { in_use, unused, .. } = self.totals();
         let room = self.unreserved(room);
         let spare_bytes = room.bytes + i128::from(unused);
         let unused_files = self.entries.values().filter(|entry| entry.holds == 0);
@@ -271,15 +268,11 @@ impl Ledger {
         if !room.is_overdrawn() {
             return Vec::new();
         }
-        let unused = self
-            .entries
-            .iter()
-            .filter_map(|(id, entry)| match entry.state {
-                FileState::Present { released_at } if entry.holds == 0 => {
-                    Some((released_at, id.clone()))
-                }
-                _ => None,
-            });
+        let unused = self.entries.iter().filter(|(_, entry)| entry.holds == 0);
+        let unused = unused.filter_map(|(id, entry)| match entry.state {
+            FileState::Present { released_at } => Some((released_at, id.clone())),
+            _ => None,
+        });
         let mut unused = Vec::from_iter(unused);
         unused.sort_unstable();
         let mut evicted = Vec::new();

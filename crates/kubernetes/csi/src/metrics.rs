@@ -13,6 +13,7 @@ use prometheus_client::{
 use crate::{failure::Failure, ledger::Totals};
 
 /// The metrics of a plug-in.
+#[derive(Default)]
 pub(crate) struct PluginMetrics {
     pub(crate) mounts: Counter,
     failures: Family<ByReason, Counter>,
@@ -27,14 +28,8 @@ pub(crate) struct PluginMetrics {
 impl PluginMetrics {
     pub(crate) fn new() -> Self {
         Self {
-            mounts: Counter::default(),
             failures: counters_by_reason(&Failure::REASONS),
-            fetched: Counter::default(),
-            evicted: Counter::default(),
-            indirect_fills: Counter::default(),
-            in_use: Gauge::default(),
-            unused: Gauge::default(),
-            limit: Gauge::default(),
+            ..Self::default()
         }
     }
 

@@ -34,18 +34,12 @@ pub(crate) fn mount_tree(tree: &Path, empty: &Path, target: &Path) -> io::Result
         _ => {}
     }
     let flags = UNPRIVILEGED | MountFlags::RDONLY;
-    let mount_with = |options: String| {
-        Ok(mount(
-            "infinicache",
-            target,
-            "overlay",
-            flags,
-            &*CString::new(options)?,
-        )?)
-    };
     let layers = format!("lowerdir={}:{}", tree.display(), empty.display());
+    let labeled = CString::new(format!("{layers},{CONTEXT}"))?;
+    let plain = CString::new(layers)?;
+    let mount_with = |options: CString| mount("infinicache", target, "overlay", flags, &*options);
     // A container cannot tell whether its host has SELinux. Without it, or without that type, the kernel refuses.
-    mount_with(format!("{layers},{CONTEXT}")).or_else(|_| mount_with(layers))
+    Ok(mount_with(labeled).or_else(|_| mount_with(plain))?)
 }
 
 /// Mounts a tmpfs at `path`, unless an earlier process has. It has no limit of its own, because that could not be

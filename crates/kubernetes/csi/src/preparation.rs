@@ -146,9 +146,8 @@ impl Preparer {
         let cache = self.caches.permit(volume, options).await?;
         // Another cache cannot authorize the files of the first.
         let previous = previous.filter(|previous| previous.cache == cache.identity);
-        let name = previous
-            .as_ref()
-            .map_or(&volume.selection.source, |previous| &previous.url);
+        let recorded = previous.as_ref().map(|previous| &previous.url);
+        let name = recorded.unwrap_or(&volume.selection.source);
         let written = Arc::new(AtomicU64::new(0));
         let source = Source::new(&cache.client, name, options_of(volume, written.clone()));
         let fetcher = Fetcher {
@@ -287,11 +286,8 @@ impl Fetcher<'_> {
         match Name::parse(&self.volume.selection.source)? {
             Name::Repository(repository) => {
                 let whole = format!("hf://{}", repository.full_name());
-                let options = with_token(self.volume, DirectoryOptions::default());
-                Source::new(client, &whole, options)?
-                    .resolve()
-                    .await
-                    .map(drop)
+                let whole = Source::new(client, &whole, token_of(self.volume))?;
+                whole.resolve().await.map(drop)
             }
             name => {
                 let bucket = client.bucket(name.object().expect("the source is valid").bucket);
@@ -349,7 +345,7 @@ impl Fetcher<'_> {
 }
 
 fn options_of(volume: &VolumeRequest, written: Arc<AtomicU64>) -> DirectoryOptions {
-    let mut options = DirectoryOptions::default().on_event(move |event| {
+    let mut options = token_of(volume).on_event(move |event| {
         if let Event::Progress { done, .. } = event {
             written.store(done, Relaxed);
         }
@@ -360,12 +356,13 @@ fn options_of(volume: &VolumeRequest, written: Arc<AtomicU64>) -> DirectoryOptio
     for pattern in &volume.selection.exclude {
         options = options.exclude(pattern);
     }
-    with_token(volume, options)
+    options
 }
 
-fn with_token(volume: &VolumeRequest, options: DirectoryOptions) -> DirectoryOptions {
+/// Returns the options that have only the hub's token of `volume`.
+fn token_of(volume: &VolumeRequest) -> DirectoryOptions {
     match &volume.login.hub_token {
-        Some(token) => options.hub_token(token),
-        None => options,
+        Some(token) => DirectoryOptions::default().hub_token(token),
+        None => DirectoryOptions::default(),
     }
 }

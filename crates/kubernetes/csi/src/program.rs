@@ -57,12 +57,8 @@ pub async fn run(options: PluginOptions, stopped: impl Future<Output = ()>) -> R
         let api = services.driver.events.api.clone();
         let api = api.context("--startup-taint requires a Kubernetes cluster")?;
         let is_registered = services.is_registered.subscribe();
-        tokio::spawn(taint::remove(
-            api,
-            services.host.clone(),
-            key,
-            is_registered,
-        ));
+        let host = services.host.clone();
+        tokio::spawn(taint::remove(api, host, key, is_registered));
     }
 
     // The kubelet watches this directory, and registers whatever listens on a new socket there. It then sends the
@@ -112,12 +108,8 @@ fn open_driver(options: &PluginOptions) -> Result<Driver> {
     let metrics = Arc::new(PluginMetrics::new());
     let volumes = Volumes::open(&options.store_dir, options.medium).with_context(failed)?;
     let reserve = options.keep_free_percent;
-    let store = FileStore::open(
-        volumes.store_root(),
-        limit,
-        reserve,
-        metrics.evicted.clone(),
-    );
+    let evicted = metrics.evicted.clone();
+    let store = FileStore::open(volumes.store_root(), limit, reserve, evicted);
     let store = store.with_context(failed)?;
     let caches = Caches::new(&options.allow_cache, api.clone());
     let host = options.node_name.clone();

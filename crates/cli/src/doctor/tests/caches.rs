@@ -158,7 +158,7 @@ async fn pods_that_wait_for_a_missing_plugin_are_found() {
     assert_eq!(
         problems_in(&cluster).await[1..],
         [
-            "bad volume plug-in: is missing for 3 of the pods with volumes, which can neither start nor end: \
+            "bad volume plug-in: is missing for 3 of the pods with volumes: \
              acme/starting on b, acme/claimant on c, acme/ending on c"
         ]
     );
