@@ -7,6 +7,7 @@
 //! - [`failover`]: failures of hosts and of the API server;
 //! - [`fronts`]: a replica that only follows;
 //! - [`growth`]: writes while the operator adds nodes;
+//! - [`preemption`]: nodes that leave without a replacement;
 //! - [`preload`]: declared content.
 
 mod api;
@@ -14,6 +15,7 @@ mod failover;
 mod fronts;
 mod growth;
 mod platform;
+mod preemption;
 mod preload;
 mod proxies;
 mod store;

@@ -107,6 +107,14 @@ async fn serve(
     let inherited = term.as_ref().map(|it| it.inherited.clone());
     let inherited = inherited.unwrap_or_default();
     discover(&mut tasks, &nodes, watcher, &inherited);
+    if let Some(mut observations) = config.discovery.observations.clone() {
+        let nodes = nodes.clone();
+        tasks.spawn(async move {
+            while observations.changed().await.is_ok() {
+                nodes.observer().observe(observations.borrow_and_update());
+            }
+        });
+    }
     let (discovery_timeout, checkpoint_every) = (
         settings::discovery_timeout(&config),
         config.tiers.checkpoint_every,

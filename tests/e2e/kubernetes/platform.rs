@@ -304,6 +304,22 @@ impl Platform {
     /// Marks a node's pod as terminating and starts its replacement. The old process gets no
     /// signal yet.
     pub(crate) async fn delete_pod(&self, node: &str) -> PodHandle {
+        let seen = self.mark_terminating(node, &json!([]));
+        self.run_pod(&self.service(node)).await;
+        seen
+    }
+
+    /// Like [`Self::delete_pod`], for a pod that is preempted, and whose replacement finds no host.
+    pub(crate) fn preempt(&self, node: &str) -> PodHandle {
+        let reason = "PreemptionByScheduler";
+        let conditions =
+            json!([{ "type": "DisruptionTarget", "status": "True", "reason": reason }]);
+        let seen = self.mark_terminating(node, &conditions);
+        self.serve_unschedulable(node);
+        seen
+    }
+
+    fn mark_terminating(&self, node: &str, conditions: &Value) -> PodHandle {
         let seen = self.pod(node);
         let is_it = |pod: &&mut Pod| pod.name == seen.name;
         self.pods
@@ -315,8 +331,8 @@ impl Platform {
             .leaving = true;
         self.api.change(&pod_document(&seen.name), |pod| {
             pod["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
+            pod["status"]["conditions"] = conditions.clone();
         });
-        self.run_pod(&self.service(node)).await;
         seen
     }
 

@@ -16,6 +16,9 @@ pub const MAX_NODES_ANNOTATION: &str = "infinicache.io/max-nodes";
 /// Label on a node's pods, if it runs without Knative: the name of the node.
 pub const NODE_LABEL: &str = "infinicache.io/node";
 
+/// The reasons of a pod's `DisruptionTarget` condition which say that other pods need its resources.
+pub const PREEMPTION_REASONS: [&str; 2] = ["PreemptionByScheduler", "TerminationByKubelet"];
+
 /// The state of a cache, as seen by its proxy.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]

@@ -4,6 +4,9 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use infinicache_daemon::parse_duration;
+use infinicache_host::watch;
+
+use crate::observation::Observation;
 
 /// Options for discovering nodes in addition to those listed explicitly.
 #[derive(Args, Clone, Debug)]
@@ -44,6 +47,10 @@ pub struct Discovery {
     /// Treat unresponsive nodes as lost this long after Kubernetes marks their host unreachable
     #[arg(long, env = "INFINICACHE_HOST_DEAD_AFTER", default_value = "30s", value_parser = parse_duration)]
     pub host_dead_after: Duration,
+
+    /// Observations from another source than Kubernetes. The simulation provides its own this way.
+    #[arg(skip)]
+    pub observations: Option<watch::Receiver<Observation>>,
 }
 
 /// The platform on which nodes are discovered.

@@ -55,6 +55,7 @@ pub struct Member {
     /// The accounting of its memory.
     pub memory: MemberMemory,
     draining: AtomicBool,
+    preempted: AtomicBool,
     left: AtomicBool,
     /// True once the pool no longer needs its vote, and once it has confirmed a ping that says so.
     released: AtomicBool,
@@ -84,6 +85,7 @@ impl Member {
             }),
             memory: MemberMemory::new(hello.capacity, hello.memory),
             draining: AtomicBool::new(false),
+            preempted: AtomicBool::new(false),
             left: AtomicBool::new(false),
             released: AtomicBool::new(false),
             release_confirmed: AtomicBool::new(false),
@@ -181,6 +183,15 @@ impl Member {
     /// Returns whether it is about to exit, or has been replaced.
     pub fn is_draining(&self) -> bool {
         self.draining.load(Relaxed)
+    }
+
+    /// Returns whether its pod is being stopped because other pods need its resources.
+    pub fn is_preempted(&self) -> bool {
+        self.preempted.load(Relaxed)
+    }
+
+    pub(crate) fn set_preempted(&self, preempted: bool) {
+        self.preempted.store(preempted, Relaxed);
     }
 
     /// Returns whether its chunks must be moved, because it is draining or surplus.

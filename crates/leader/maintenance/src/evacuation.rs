@@ -15,6 +15,8 @@
 //!
 //! If the successor is smaller, the cache is being shrunk. Then every object tries the other nodes, and is
 //! evicted if none has room. Otherwise each member would run until its drain times out.
+//!
+//! If no successor can start, [`rescue`](super::rescue) takes over.
 
 use std::{slice, sync::Arc, time::Duration};
 
@@ -30,7 +32,8 @@ use crate::{
     maintenance::Maintenance,
     rate_limiter::RateLimiter,
     repair::{check_may_evict, holders, rebuild_chunks, reencode, taken_nodes},
-    repair_queue::{RepairQueue, worker::Worker},
+    repair_queue::worker::Worker,
+    rescue::Rescue,
 };
 
 /// The base timeout of a copy. The transfer time at [`MIN_COPY_RATE`] is added to it.
@@ -51,13 +54,18 @@ const MAX_REWRITE_BYTES: u64 = 500 << 20;
 const MARGIN: Duration = Duration::from_secs(1);
 
 /// Evacuates the objects in the queue at the full rate of `limiter`. Never returns.
-pub(crate) async fn run(cache: Maintenance, queue: Arc<RepairQueue>, limiter: RateLimiter) {
+///
+/// An object is re-encoded once the pool has been too small for its code for `reencode_after`.
+pub(crate) async fn run(cache: Maintenance, limiter: RateLimiter, reencode_after: Duration) {
+    let queue = &cache.repairs;
     let mut worker = Worker::new(queue.clone(), Damage::Draining);
     loop {
         let object = worker.next().await;
         let started = clock::now();
         let span = info_span!("evacuation", write = %object.write(), size = object.stored_size());
-        let evacuated = evacuate(&cache, &object).instrument(span).await;
+        let evacuated = evacuate(&cache, &object, reencode_after)
+            .instrument(span)
+            .await;
         if object.is_degraded() {
             queue.add(&object, Damage::Degraded);
         }
@@ -84,8 +92,28 @@ pub(crate) async fn run(cache: Maintenance, queue: Arc<RepairQueue>, limiter: Ra
     }
 }
 
+/// Takes an object off draining members in any way, and returns the number of bytes sent.
+async fn evacuate(
+    cache: &Maintenance,
+    object: &Arc<Object>,
+    reencode_after: Duration,
+) -> Result<u64, Error> {
+    let rescue = || Rescue::new(cache, object, reencode_after);
+    // The search for a target would wait for nodes that do not start. An unflushed write has its own rules.
+    let hopeless =
+        rescue().filter(|it| it.is_too_wide() && cache.placement.promise(object).is_none());
+    let rescue = match hopeless {
+        Some(rescue) => rescue,
+        None => match move_chunks(cache, object).await {
+            Ok(bytes) => return Ok(bytes),
+            Err(error) => rescue().ok_or(error)?,
+        },
+    };
+    Box::pin(rescue.run()).await
+}
+
 /// Moves an object's chunks off draining members, and returns the number of bytes moved.
-async fn evacuate(cache: &Maintenance, object: &Arc<Object>) -> Result<u64, Error> {
+async fn move_chunks(cache: &Maintenance, object: &Arc<Object>) -> Result<u64, Error> {
     let class = cache.objects.class_of(object);
     let listed = || cache.nodes.list().classes().get(&class).copied();
     if !class.is_memory() && listed() < Some(object.code().width()) {

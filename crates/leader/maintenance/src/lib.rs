@@ -3,7 +3,7 @@
 //!
 //! - `maintenance`: the state that the tasks share; `tasks`: starts them;
 //! - `repair`: rebuilds the missing chunks of the objects in `repair_queue`;
-//! - `evacuation`: moves chunks off draining members;
+//! - `evacuation`: moves chunks off draining members; `rescue`: saves those that no replacement can take;
 //! - `scrub`: verifies units that clients do not read;
 //! - `scale_up`: wakes nodes ahead of demand;
 //! - `rebalance`: moves chunks to emptier nodes;
@@ -26,6 +26,7 @@ mod rebalance;
 mod reencode;
 mod repair;
 mod repair_queue;
+mod rescue;
 mod scale_down;
 mod scale_up;
 mod scan;

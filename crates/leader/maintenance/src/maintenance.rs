@@ -1,16 +1,23 @@
 //! The state that the tasks share, and their reports.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::AtomicU64},
+    time::Duration,
+};
 
 use infinicache_objects::{
-    ChunkRepair, Damage, Growth, Object, ObjectParts, Objects, Placement, Traffic,
+    ChunkRepair, Damage, Growth, Object, ObjectParts, Objects, Placement, Traffic, Worth,
 };
 use infinicache_pool::Nodes;
 use infinicache_transfers::{Pace, Rate, Transfers};
 use infinicache_wire::cache_report::{CacheReport, TransferReport};
 use prometheus_client::registry::Registry;
+use tokio::sync::RwLock;
 
-use crate::{metrics::MaintenanceMetrics, repair_queue::RepairQueue};
+use crate::{
+    metrics::MaintenanceMetrics,
+    repair_queue::{Priority, RepairQueue},
+};
 
 /// The cache as maintenance sees it. Clones share the same state.
 #[derive(Clone)]
@@ -24,7 +31,16 @@ pub struct Maintenance {
     pub(crate) traffic: Arc<Traffic>,
     pub(crate) pace: Arc<Pace>,
     pub(crate) repairs: Arc<RepairQueue>,
+    pub(crate) rewrites: Arc<Rewrites>,
     pub(crate) metrics: Arc<MaintenanceMetrics>,
+}
+
+/// The rewrites that save objects from draining members. Each needs room for two versions until it ends.
+#[derive(Default)]
+pub(crate) struct Rewrites {
+    /// Locked for reading by each one that runs.
+    pub(crate) running: RwLock<()>,
+    pub(crate) completed: AtomicU64,
 }
 
 /// The constraints that unflushed writes put on maintenance.
@@ -55,13 +71,19 @@ impl Maintenance {
             traffic: parts.traffic.clone(),
             pace,
             repairs: Arc::default(),
+            rewrites: Arc::default(),
             metrics: Arc::default(),
         }
     }
 
     /// Queues an object for repair or evacuation.
     pub fn enqueue(&self, object: &Arc<Object>, damage: Damage) {
-        self.repairs.add(object, damage);
+        if damage == Damage::Draining {
+            let is_kept = self.objects.retention().worth(object) == Worth::Kept;
+            self.repairs.evacuate(object, Priority::of(object, is_kept));
+        } else {
+            self.repairs.add(object, damage);
+        }
     }
 
     /// Returns how many rewrites a task without a rate limit may run concurrently.

@@ -1,7 +1,7 @@
 //! Queues the objects that are degraded or have chunks on draining members.
 //!
-//! Unflushed writes come first, then the objects that tolerate the fewest further losses, and among those
-//! the recently used.
+//! Unflushed writes come first. The others go by their [`Priority`], then by how few further losses they
+//! tolerate, and then by recent use.
 //! There are two queues, because evacuation must not wait behind rebuilds. An object is in at most
 //! one queue and is processed by at most one worker, so that two of its chunks never end up on the
 //! same node.
@@ -37,9 +37,30 @@ fn backoff(kind: Damage) -> Backoff {
     }
 }
 
-/// The sort key: whether the object awaits no flush, the number of further losses tolerated, whether the
-/// object is cold, and the arrival order.
-type QueuePosition = (bool, usize, bool, u64);
+/// The turn of an object on a draining member, earliest first. It follows from what its loss would cost.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Priority {
+    Kept,
+    #[default]
+    OnlyCopy,
+    PinnedCopy,
+    Copy,
+}
+
+impl Priority {
+    pub(crate) fn of(object: &Object, is_kept: bool) -> Self {
+        match (object.has_other_copy(), is_kept) {
+            (false, true) => Self::Kept,
+            (false, false) => Self::OnlyCopy,
+            (true, true) => Self::PinnedCopy,
+            (true, false) => Self::Copy,
+        }
+    }
+}
+
+/// The sort key: whether the object awaits no flush, its priority, the number of further losses tolerated,
+/// whether the object is cold, and the arrival order.
+type QueuePosition = (bool, Priority, usize, bool, u64);
 
 /// The objects that await repair or evacuation, most degraded first.
 #[derive(Default)]
@@ -92,6 +113,7 @@ struct QueueEntry {
     bytes: u64,
     /// The number of further chunk losses that the object tolerates.
     margin: usize,
+    priority: Priority,
 }
 
 /// An object's consecutive failures in one queue.
@@ -135,14 +157,15 @@ impl QueueState {
     fn add(&mut self, object: &Arc<Object>, kind: Damage) -> Option<Damage> {
         self.arrivals += 1;
         let margin = object.chunks_left().saturating_sub(object.code().data());
+        let missing = missing_bytes(object);
+        let entry = self.entries.entry(address(object)).or_default();
         let place = (
             !object.is_journaled(),
+            entry.priority,
             margin,
             !object.reference_bit().is_set(),
             self.arrivals,
         );
-        let missing = missing_bytes(object);
-        let entry = self.entries.entry(address(object)).or_default();
         self.bytes = self.bytes - entry.bytes + missing;
         entry.bytes = missing;
         entry.margin = margin;
@@ -217,6 +240,18 @@ impl RepairQueue {
             return;
         }
         let queued = self.state().add(object, kind);
+        self.wake_worker(queued);
+    }
+
+    /// Like [`Self::add`], for an object with a chunk on a draining member.
+    pub(crate) fn evacuate(&self, object: &Arc<Object>, priority: Priority) {
+        if object.is_dead() {
+            return;
+        }
+        let mut state = self.state();
+        state.entries.entry(address(object)).or_default().priority = priority;
+        let queued = state.add(object, Damage::Draining);
+        drop(state);
         self.wake_worker(queued);
     }
 
@@ -415,6 +450,20 @@ mod tests {
         assert!(queue.take(Damage::Degraded).is_some());
         queue.done(&taken, Damage::Degraded);
         assert_eq!(queue.len(), 0);
+    }
+
+    #[test]
+    fn evacuation_goes_by_what_a_loss_would_cost() {
+        use Priority::{Copy, Kept, OnlyCopy, PinnedCopy};
+        let queue = RepairQueue::default();
+        let objects = [Copy, PinnedCopy, OnlyCopy, Kept].map(|priority| {
+            let object = fixture::object("key", 2048, (2, 2), None);
+            queue.evacuate(&object, priority);
+            object
+        });
+        for object in objects.iter().rev() {
+            assert!(Arc::ptr_eq(&queue.take(Damage::Draining).unwrap(), object));
+        }
     }
 
     #[test]

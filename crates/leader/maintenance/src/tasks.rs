@@ -107,7 +107,11 @@ impl Maintenance {
             while let Some(limiter) =
                 evacuation.add_worker(settings.evacuations.unwrap_or(by_default))
             {
-                loops.spawn(evacuation::run(self.clone(), queue.clone(), limiter));
+                loops.spawn(evacuation::run(
+                    self.clone(),
+                    limiter,
+                    settings.reencode_after,
+                ));
             }
             time::sleep(clock::until_tick(PACE_INTERVAL)).await;
         }

@@ -7,6 +7,7 @@
 //! - `stage`: helpers shared by the scripts.
 //! - `changes`: keys change across leader restarts.
 //! - `departures`: chunks move because nodes leave or are lost.
+//! - `preemption`: nodes leave, and no replacement can start.
 //! - `direct_links`: a client's units race with the leader's messages.
 //! - `gateway`: S3 requests, and the page requests of mirrors.
 //! - `hosts`: nodes share hosts, which start late and die.
@@ -38,6 +39,7 @@ mod hosts;
 mod internal_objects;
 mod key_leases;
 mod origins;
+mod preemption;
 mod replicas;
 mod silence;
 mod stage;
@@ -131,6 +133,7 @@ pub(crate) fn swarm(directed: Directed) -> Swarm {
         | Directed::AddedHosts
         | Directed::GrowthOnHosts
         | Directed::SlowStart => hosts::swarm(directed),
+        Directed::HalfLeave | Directed::FullPoolLeaves => preemption::swarm(),
         Directed::NarrowUpload => Swarm {
             is_elastic: true,
             node_memory: 1 << 20,
@@ -147,6 +150,7 @@ pub(crate) fn swarm(directed: Directed) -> Swarm {
         | Directed::ParkedExpiry => store::swarm("0s"),
         Directed::BacklogGrowth
         | Directed::BacklogDrain
+        | Directed::BacklogPreemption
         | Directed::BacklogResize
         | Directed::BacklogRepair
         | Directed::BacklogDemotion
@@ -253,6 +257,11 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::IdleBacklog => hosts::play(world, write_back::idle(world.clone())).await,
         Directed::BacklogGrowth => hosts::play(world, backlog_hosts::growth(world.clone())).await,
         Directed::BacklogDrain => hosts::play(world, backlog_hosts::drain(world.clone())).await,
+        Directed::BacklogPreemption => {
+            hosts::play(world, backlog_hosts::preemption(world.clone())).await;
+        }
+        Directed::HalfLeave => hosts::play(world, preemption::half(world.clone())).await,
+        Directed::FullPoolLeaves => hosts::play(world, preemption::full(world.clone())).await,
         Directed::BacklogResize => hosts::play(world, backlog_hosts::resize(world.clone())).await,
         Directed::BacklogRepair => hosts::play(world, backlog_hosts::repair(world.clone())).await,
         Directed::BacklogDemotion => {

@@ -350,7 +350,12 @@ async fn inject_node_faults(world: &Arc<World>) {
             NodeFault::SwitchedOff => platform::switch_node_off(world, &node),
             NodeFault::Frozen => freeze(world, node),
             NodeFault::CutOff => cut_off(world, &node),
-            NodeFault::Terminated => terminate(world, node),
+            NodeFault::Terminated => {
+                if node.id.is_multiple_of(2) {
+                    platform::preempt(world, &node);
+                }
+                terminate(world, node);
+            }
             // Two instances of one node could join the pools of different proxies: see `split`.
             NodeFault::Replaced if !world.history().was_led() => {}
             NodeFault::Replaced => replace(world, name, node),

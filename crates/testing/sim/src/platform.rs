@@ -9,6 +9,7 @@ use infinicache_host::{
     task,
 };
 use infinicache_node::{Node, config::memory_for_disk};
+use infinicache_platform::ObservedPod;
 use infinicache_proxy::replica::{ReplicaOptions, run_with_witness};
 use infinicache_remote::{LeaderClient, ProxyOptions};
 use infinicache_socket::simulation::{
@@ -172,6 +173,23 @@ pub(crate) fn kill_node(world: &World, instance: &Instance) {
     instance.process.kill();
 }
 
+/// Stops an instance as the scheduler does for a pod of higher priority.
+pub(crate) fn preempt(world: &World, instance: &Instance) {
+    info!(instance = instance.id, "a node is preempted");
+    let pod = ObservedPod {
+        node: name_of(instance.name),
+        leaving: true,
+        is_preempted: true,
+        ..ObservedPod::default()
+    };
+    let name = format!("pod-{}", instance.id);
+    let state = world.state();
+    state
+        .observation
+        .send_modify(|it| drop(it.pods.insert(name, pod)));
+    instance.term.cancel();
+}
+
 /// Kills an instance and powers off its host.
 pub(crate) fn switch_node_off(world: &World, instance: &Instance) {
     switch_off(instance.process.address());
@@ -264,6 +282,11 @@ pub(crate) fn start_proxy(world: &Arc<World>) -> Run {
         options.proxy.gateway.s3.min_part_bytes = 1;
         options.proxy.tiers.page_bytes = Some(crate::origin::PAGE_BYTES);
     }
+    let mut observations = world.state().observation.subscribe();
+    if !observations.borrow().pods.is_empty() {
+        observations.mark_changed();
+    }
+    options.proxy.discovery.observations = Some(observations);
     // Simulated clients time out sooner than real ones.
     options.proxy.scale_up_wait = Duration::from_secs(3);
     options.proxy.survive_host = world.state().survives_host;

@@ -313,6 +313,11 @@ pub const RULES: &[Rule] = &[
         "an entry that is missing from the last group of commits is not taken for a lost write",
     ),
     rule(
+        "irreplaceable_chunks_stay",
+        Directed::BacklogPreemption,
+        "a preempted node keeps unflushed writes for its whole notice",
+    ),
+    rule(
         "journal_is_kept",
         Directed::WriteBack,
         "an unflushed write is never evicted",
@@ -503,6 +508,11 @@ pub const RULES: &[Rule] = &[
         "a replica that has found no peer does not campaign while a leader writes to the witness",
     ),
     rule(
+        "preempted_chunks_are_dropped",
+        Directed::FullPoolLeaves,
+        "a preempted node does not wait with chunks that fit nowhere",
+    ),
+    rule(
         "promised_code_survives_host",
         Directed::BacklogGrowth,
         "the writes of a bucket that must survive a host get a code that does",
@@ -588,6 +598,11 @@ pub const RULES: &[Rule] = &[
         "no rewrite weakens the protection of an unflushed write",
     ),
     rule(
+        "rewrites_take_turns",
+        Directed::HalfLeave,
+        "a rewrite evicts only if it still lacks room after the others have ended",
+    ),
+    rule(
         "risky_writes_go_through",
         Directed::BacklogOnHosts,
         "a write that would not survive a host is acknowledged only after its flush",
@@ -631,6 +646,11 @@ pub const RULES: &[Rule] = &[
         "stop_waits_for_flush",
         Directed::FullBacklog,
         "the last proxy flushes the backlog before it stops",
+    ),
+    rule(
+        "stranded_values_are_rewritten",
+        Directed::HalfLeave,
+        "values are re-encoded for the nodes that remain if no replacement can start",
     ),
     rule(
         "superseded_go_first",

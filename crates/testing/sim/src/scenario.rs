@@ -380,6 +380,12 @@ pub enum Directed {
     BacklogGrowth,
     /// The nodes of one host drain under a backlog, and then another host dies.
     BacklogDrain,
+    /// All nodes are preempted under a backlog, and their replacements start late.
+    BacklogPreemption,
+    /// Half of the nodes leave for good, and the values just fit on the others.
+    HalfLeave,
+    /// Two nodes of a full pool leave, and no replacement can start.
+    FullPoolLeaves,
     /// Nodes with a backlog are replaced by ones that are too small for it.
     BacklogResize,
     /// One host after another dies under a backlog.
@@ -503,6 +509,9 @@ impl Directed {
         Self::BacklogOnHosts,
         Self::BacklogGrowth,
         Self::BacklogDrain,
+        Self::BacklogPreemption,
+        Self::HalfLeave,
+        Self::FullPoolLeaves,
         Self::BacklogResize,
         Self::BacklogRepair,
         Self::BacklogDemotion,
@@ -540,6 +549,7 @@ impl Directed {
                 | Self::BacklogOnHosts
                 | Self::BacklogGrowth
                 | Self::BacklogDrain
+                | Self::BacklogPreemption
                 | Self::BacklogResize
                 | Self::BacklogRepair
                 | Self::BacklogDemotion
@@ -682,6 +692,9 @@ impl Directed {
             | Self::BacklogOnHosts
             | Self::BacklogGrowth
             | Self::BacklogDrain
+            | Self::BacklogPreemption
+            | Self::HalfLeave
+            | Self::FullPoolLeaves
             | Self::BacklogResize
             | Self::BacklogRepair
             | Self::BacklogDemotion

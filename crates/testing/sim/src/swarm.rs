@@ -160,7 +160,7 @@ pub(crate) enum NodeFault {
     Frozen,
     /// The node is partitioned from the newest proxy.
     CutOff,
-    /// The node gets SIGTERM and evacuates its chunks.
+    /// The node gets SIGTERM and evacuates its chunks. Every other one is preempted.
     Terminated,
     /// A new instance starts while the old one is still running.
     Replaced,

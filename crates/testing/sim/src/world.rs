@@ -9,8 +9,9 @@ use std::{
     },
 };
 
-use infinicache_host::simulation::Process;
+use infinicache_host::{simulation::Process, watch};
 use infinicache_node::LocalLink;
+use infinicache_platform::Observation;
 use infinicache_socket::simulation::tap;
 use infinicache_wire::{LinkEncryption, Version};
 use tokio_util::sync::CancellationToken;
@@ -91,6 +92,8 @@ pub(crate) struct WorldState {
     pub(crate) made_runs: u32,
     /// The hosts on which no node can start.
     pub(crate) dead_hosts: BTreeSet<char>,
+    /// What the proxies see of pods, which is only those that have been preempted.
+    pub(crate) observation: watch::Sender<Observation>,
     /// The capacity of the nodes that start from now on, unless it is that of the swarm.
     pub(crate) new_node_memory: Option<u64>,
     /// True if new proxies get `--survive-host`.

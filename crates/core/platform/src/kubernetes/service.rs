@@ -2,7 +2,7 @@
 
 use http::Uri;
 use infinicache_wire::{
-    cache_report::{MAX_NODES_ANNOTATION, NODE_LABEL},
+    cache_report::{MAX_NODES_ANNOTATION, NODE_LABEL, PREEMPTION_REASONS},
     class::{CLASS_LABEL, ParseClassError},
 };
 use kube::{ResourceExt, api::DynamicObject};
@@ -103,5 +103,10 @@ pub(super) fn read_pod(object: &DynamicObject) -> Option<ObservedPod> {
             zone: label(ZONE).unwrap_or_default(),
         },
         leaving: is_terminating(object),
+        is_preempted: true_condition(object, "DisruptionTarget").is_some_and(|it| {
+            PREEMPTION_REASONS
+                .iter()
+                .any(|reason| it["reason"] == *reason)
+        }),
     })
 }

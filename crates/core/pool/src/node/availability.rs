@@ -109,6 +109,12 @@ impl Availability {
         (takes_chunks && current.id != of.id && current.class == of.class).then_some(current)
     }
 
+    /// Returns whether `member` has not been replaced yet, and nothing shows that its node cannot start again.
+    pub fn awaits_successor(&self, member: &Member) -> bool {
+        let is_viable = self.nodes.at(member.node).state().is_viable();
+        is_viable && self.successor(member).is_none()
+    }
+
     /// Returns the nodes that chunks can be placed on.
     pub fn usable(&self) -> Vec<Usable> {
         let now = clock::now();

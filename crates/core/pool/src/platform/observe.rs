@@ -76,6 +76,7 @@ impl PlatformObserver {
             return;
         };
         member.update_site(&pod.site);
+        member.set_preempted(pod.is_preempted);
         // A member that was lost and has reconnected is current again, so its lifecycle must be
         // marked as draining again.
         let stays = || {

@@ -99,6 +99,7 @@ impl Pool {
 
 fn pod(node: &str, leaving: bool) -> ObservedPod {
     ObservedPod {
+        is_preempted: false,
         node: node.into(),
         site: Site {
             host: "host-1".into(),

@@ -177,7 +177,7 @@ impl Object {
     }
 
     /// Returns whether the bytes can be fetched again, from a source or from the backing store.
-    pub(crate) fn has_other_copy(&self) -> bool {
+    pub fn has_other_copy(&self) -> bool {
         self.has_origin_bytes() && !self.is_listed()
             || self.origin_record().is_some()
             || self.residence.is_backed_up()

@@ -16,7 +16,7 @@ use crate::{
     draw::{chance, one_of},
     history::{BUCKET, Millis, now},
     pages,
-    platform::{kill_node, leader_client, start_node},
+    platform::{kill_node, leader_client, preempt, start_node},
     s3::{self, Failure, Upload},
     scenario::Directed,
     swarm::{Size, Swarm},
@@ -103,6 +103,19 @@ pub(super) async fn drain(world: Arc<World>) -> Outcome {
     if now() - began >= DRAIN_MILLIS {
         return Err("nodes reached their drain timeout with unflushed chunks".into());
     }
+    end_without(&world, 'a').await
+}
+
+/// Preempted nodes must keep a backlog that has nowhere to go, until their replacements take it.
+pub(super) async fn preemption(world: Arc<World>) -> Outcome {
+    start(&world).await?;
+    let leaving = instances(&world);
+    leaving.iter().for_each(|node| preempt(&world, node));
+    pause(5_000, 6_000).await;
+    for node in &leaving {
+        start_node(&world, node.name);
+    }
+    pause(DRAIN_MILLIS, DRAIN_MILLIS + 1).await;
     end_without(&world, 'a').await
 }
 

@@ -83,6 +83,13 @@ impl Retention {
         }
     }
 
+    /// Returns whether `object` is in a journal or has `evict=never`, and exists nowhere else.
+    pub fn is_irreplaceable(&self, object: &Object) -> bool {
+        let is_of_pin =
+            object.role() == Role::PinList || Database::of(object.key()) == Database::MIRRORS;
+        self.worth(object) == Worth::Kept && !object.has_other_copy() && !is_of_pin
+    }
+
     /// Returns the worth of an object with `key` that has bytes of its own.
     pub(crate) fn worth_of_key(&self, key: ObjectKey<'_>) -> Worth {
         let has_prefix = |prefix: &Prefix| prefix.strip(Database::key(key.bytes)).is_some();

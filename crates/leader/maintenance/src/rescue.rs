@@ -1,0 +1,177 @@
+//! Saves what it can of the objects on draining members that get no replacement.
+//!
+//! Such an object is re-encoded for the nodes that remain. That evicts others only if the object would be lost, so
+//! an ordinary drain still waits for a replacement when the cache is full. A preempted member does not wait, because
+//! another pod needs its memory: its chunks are dropped, unless they are irreplaceable.
+
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use infinicache_engine::{Error, Holders};
+use infinicache_host::fail_point;
+use infinicache_objects::{Object, ObjectRef, Worth};
+use infinicache_pool::Member;
+use infinicache_wire::NodeClass;
+use tokio::time;
+
+use crate::{
+    maintenance::{Maintenance, Rewrites},
+    repair::holders,
+};
+
+/// The time that members get to free the old chunks of rewritten objects.
+const FREEING: Duration = Duration::from_millis(20);
+
+/// The situation of an object whose chunks cannot wait for a replacement.
+pub(crate) struct Rescue<'a> {
+    cache: &'a Maintenance,
+    object: &'a Arc<Object>,
+    class: NodeClass,
+    /// The number of nodes of that class that work, or are expected to wake.
+    nodes: usize,
+}
+
+/// Returns whether another pod waits for the memory of `member`, and no replacement is on its way.
+fn must_yield(cache: &Maintenance, member: &Member) -> bool {
+    member.is_draining()
+        && member.is_preempted()
+        && !cache.nodes.availability().awaits_successor(member)
+}
+
+impl<'a> Rescue<'a> {
+    /// Returns `None` while `object` can wait for replacements, which it does for `patience` in an ordinary drain.
+    pub(crate) fn new(
+        cache: &'a Maintenance,
+        object: &'a Arc<Object>,
+        patience: Duration,
+    ) -> Option<Self> {
+        let mut leaving = holders(cache, object).into_iter().flatten();
+        let class = leaving.clone().find(|member| member.is_draining())?.class;
+        let short_for = cache
+            .nodes
+            .shortage()
+            .fewer_for(class, object.code().width());
+        let is_due = leaving.any(|member| must_yield(cache, &member)) || short_for >= patience;
+        (is_due && !fail_point("stranded_values_are_rewritten")).then(|| Self {
+            cache,
+            object,
+            class,
+            nodes: cache.nodes.list().viable().remove(&class).unwrap_or(0),
+        })
+    }
+
+    /// Returns whether too few nodes remain for the object's code, so that moving its chunks cannot succeed.
+    pub(crate) fn is_too_wide(&self) -> bool {
+        self.nodes < self.object.code().width()
+    }
+
+    /// Re-encodes the object, or drops its chunks on preempted members. Returns the number of bytes rewritten.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a chunk is still on a draining member.
+    pub(crate) async fn run(&self) -> Result<u64, Error> {
+        let Self { cache, object, .. } = *self;
+        let Err(error) = self.rewrite().await else {
+            return Ok(object.stored_size());
+        };
+        // A locked key or a slow node may let the next attempt succeed.
+        let may_retry = self.nodes > 0 && !matches!(error, Error::OutOfMemory(_));
+        if self.is_irreplaceable()
+            || self.would_be_lost() && may_retry && !object.has_other_copy()
+            || !self.is_preempted()
+            || fail_point("preempted_chunks_are_dropped")
+        {
+            return Err(error);
+        }
+        // What an origin supplies again is evicted, so that it does not count as lost.
+        if self.would_be_lost() && object.has_other_copy() && cache.chunks.evict(object) {
+            return Ok(0);
+        }
+        for (index, holder) in holders(cache, object).into_iter().enumerate() {
+            if let Some(member) = holder.filter(|member| must_yield(cache, member)) {
+                ObjectRef(object.clone()).give_up(index, member.id);
+            }
+        }
+        cache.objects.drop_if_lost(object);
+        let mut left = holders(cache, object).into_iter().flatten();
+        if !object.is_dead() && left.any(|member| member.is_draining()) {
+            return Err(error);
+        }
+        Ok(0)
+    }
+
+    async fn rewrite(&self) -> Result<(), Error> {
+        let Self { cache, object, .. } = *self;
+        let Err(error) = self.rewrite_in_free_space().await else {
+            return Ok(());
+        };
+        let is_pinned = cache.objects.retention().worth(object) == Worth::Kept;
+        let may_evict = self.would_be_lost() && (is_pinned || !object.has_other_copy())
+            || self.is_irreplaceable() && self.is_preempted();
+        if !may_evict {
+            return Err(error);
+        }
+        // Only memory accepts less than full parity.
+        let class = if self.nodes > cache.objects.settings().code.parity() {
+            self.class
+        } else {
+            NodeClass::Memory
+        };
+        let _running = cache.rewrites.running.read().await;
+        self.finish(cache.transfers.migrate(&cache.objects, object, class).await)
+    }
+
+    /// Rewrites the object without evicting. It fails for lack of space only if no other rewrite has taken that.
+    async fn rewrite_in_free_space(&self) -> Result<(), Error> {
+        let Self { cache, object, .. } = *self;
+        let Rewrites { running, completed } = &*cache.rewrites;
+        loop {
+            let before = completed.load(Relaxed);
+            let guard = running.read().await;
+            let transfers = &cache.transfers;
+            let rewriting = transfers.reencode_in_free_space(&cache.objects, object, self.class);
+            let result = self.finish(rewriting.await);
+            drop(guard);
+            if !matches!(result, Err(Error::OutOfMemory(_))) || fail_point("rewrites_take_turns") {
+                return result;
+            }
+            drop(running.write().await);
+            if completed.load(Relaxed) == before {
+                return result;
+            }
+            time::sleep(FREEING).await;
+        }
+    }
+
+    fn finish(&self, is_rewritten: Result<bool, Error>) -> Result<(), Error> {
+        if is_rewritten? {
+            self.cache.metrics.reencoded();
+            self.cache.rewrites.completed.fetch_add(1, Relaxed);
+        } else if !self.object.is_dead() {
+            let text = "the object could not be re-encoded";
+            return Err(Error::Unreachable(text.into()));
+        }
+        Ok(())
+    }
+
+    fn is_preempted(&self) -> bool {
+        let mut members = holders(self.cache, self.object).into_iter().flatten();
+        members.any(|member| must_yield(self.cache, &member))
+    }
+
+    /// Returns whether the chunks on members that stay are too few to read the object.
+    fn would_be_lost(&self) -> bool {
+        let members = holders(self.cache, self.object).into_iter().flatten();
+        members.filter(|member| !member.is_draining()).count() < self.object.code().data()
+    }
+
+    fn is_irreplaceable(&self) -> bool {
+        let Self { cache, object, .. } = *self;
+        let is_irreplaceable = cache.placement.promise(object).is_some()
+            || cache.objects.retention().is_irreplaceable(object);
+        is_irreplaceable && !fail_point("irreplaceable_chunks_stay")
+    }
+}
