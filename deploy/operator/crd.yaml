@@ -1266,6 +1266,11 @@ spec:
                       field
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
+                  preemptible:
+                    description: >-
+                      Runs the nodes on spare memory. They yield to every ordinary pod within 10
+                      seconds, and start no hosts
+                    type: boolean
                   runtime:
                     description: >-
                       Pods runs the nodes without Knative. Defaults to Knative. It cannot be changed
@@ -1777,6 +1782,8 @@ spec:
               rule: "!has(self.idle.hibernateAfter) || !has(self.mirrors) || self.mirrors.all(it, !has(it.publish))"
             - message: "classes: max must be greater than code.parity"
               rule: "!has(self.classes) || self.classes.all(it, it.max > self.code.parity)"
+            - message: "nodes.preemptible: cannot be combined with writeBack or evict: never, because the nodes may lose their memory at any time"
+              rule: "!has(self.nodes.preemptible) || !self.nodes.preemptible || (!has(self.buckets) || self.buckets.all(it, !has(it.writeBack) && (!has(it.evict) || it.evict != 'never'))) && (!has(self.policies) || self.policies.all(it, !has(it.evict) || it.evict != 'never'))"
           status:
             description: The observed state of a cache.
             properties:
@@ -1826,7 +1833,9 @@ spec:
                           type: integer
                         draining:
                           default: 0
-                          description: Nodes that are being drained before deletion
+                          description: >-
+                            Nodes that are handing over their chunks, because they or their pods are being
+                            deleted
                           format: int32
                           type: integer
                         pending:
@@ -2036,7 +2045,9 @@ spec:
                     type: integer
                   draining:
                     default: 0
-                    description: Nodes that are being drained before deletion
+                    description: >-
+                      Nodes that are handing over their chunks, because they or their pods are being
+                      deleted
                     format: int32
                     type: integer
                   pending:

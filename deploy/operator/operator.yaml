@@ -421,6 +421,18 @@ rules:
   - list
   - watch
 ---
+apiVersion: scheduling.k8s.io/v1
+description: Cache nodes that run on spare memory, and yield to all other pods
+kind: PriorityClass
+metadata:
+  labels:
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/name: infinicache-operator
+    app.kubernetes.io/part-of: infinicache
+  name: infinicache-preemptible
+preemptionPolicy: Never
+value: -1000
+---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:

@@ -5,7 +5,7 @@
 //! - `scheduling`: the hosts on which pods run;
 //! - [`doorman`]: the EndpointSlices that route clients to the doormen;
 //! - `rights`: the RBAC objects of the proxies;
-//! - `nodes`: the Knative Service or Deployment of each node;
+//! - `nodes`: the Knative Service or Deployment of each node; `preemption`: what makes it yield to other pods;
 //! - `access`: the Secrets that proxies mount, and the matching configuration;
 //! - `tiers`: the configuration of the backing store and the policies;
 //! - `gateway`: the configuration of the buckets and the mirrors;
@@ -22,6 +22,7 @@ pub mod http;
 mod network;
 mod nodes;
 pub mod part;
+pub(crate) mod preemption;
 pub mod proxy;
 mod rights;
 mod scheduling;

@@ -15,7 +15,7 @@ use infinicache_manifests::{Map, budget, hosts, map, proxy::ADMIN_PORT};
 use serde_json::{Value, json};
 
 use crate::{
-    desired::{PROXY_ROLE, doorman::DOORMAN},
+    desired::{PROXY_ROLE, doorman::DOORMAN, preemption::priority_class},
     resource::crd,
     settings::{KNATIVE_NAMESPACE, MONITORING_NAMESPACE},
 };
@@ -82,7 +82,7 @@ pub fn documents(installation: &Installation) -> Vec<Value> {
 fn needed_by_caches(installation: &Installation) -> Vec<Value> {
     let doorman = Program::doorman();
     let proxy = rights::role(PROXY_ROLE, &rights::proxy(), &labels());
-    let mut documents = vec![proxy];
+    let mut documents = vec![proxy, priority_class(&labels())];
     documents.extend(flush_policy::documents(&labels()));
     documents.extend(rights::door_policy(doorman.name, &doorman.labels()));
     documents.extend(doorman.documents(installation, &rights::doorman(), &rights::roster()));

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use infinicache_wire::{
     LinkEncryption,
-    cache_report::{CacheReport, NODE_LABEL},
+    cache_report::{CacheReport, NODE_LABEL, PREEMPTION_REASONS},
 };
 use k8s_openapi::{apimachinery::pkg::apis::meta::v1::Time, jiff::Timestamp};
 use kube::{ResourceExt, api::DynamicObject};
@@ -121,6 +121,10 @@ pub struct ObservedPod {
     pub since: Option<Timestamp>,
     /// True if the pod is terminating.
     pub terminating: bool,
+    /// True if the scheduler or the kubelet stops the pod to make room for others.
+    pub is_preempted: bool,
+    /// True if its priority is below that of ordinary pods.
+    pub has_low_priority: bool,
     /// The reason and message if the pod cannot run.
     pub trouble: Option<(String, String)>,
 }
@@ -156,6 +160,9 @@ impl ObservedPod {
                 .and_then(|it| it.since)
                 .or(pod.creation_timestamp().map(|Time(time)| time)),
             terminating: pod.metadata.deletion_timestamp.is_some(),
+            is_preempted: condition(pod, "DisruptionTarget")
+                .is_some_and(|it| it.is_true() && PREEMPTION_REASONS.contains(&it.reason)),
+            has_low_priority: pod.data["spec"]["priority"].as_i64().unwrap_or(0) < 0,
             trouble: trouble(pod),
         }
     }
@@ -167,6 +174,11 @@ impl ObservedPod {
             None if self.is_front => Component::Front,
             None => Component::Proxy,
         }
+    }
+
+    /// Returns whether the pod is a node that starts once other pods leave room.
+    pub fn awaits_spare_memory(&self) -> bool {
+        self.node.is_some() && self.has_low_priority && self.is_unschedulable()
     }
 
     /// Returns whether the scheduler found no host for the pod.

@@ -171,6 +171,12 @@ use self::{
         "!has(self.classes) || self.classes.all(it, it.max > self.code.parity)",
         "classes: max must be greater than code.parity",
     ),
+    (
+        "!has(self.nodes.preemptible) || !self.nodes.preemptible \
+         || (!has(self.buckets) || self.buckets.all(it, !has(it.writeBack) && (!has(it.evict) || it.evict != 'never'))) \
+         && (!has(self.policies) || self.policies.all(it, !has(it.evict) || it.evict != 'never'))",
+        "nodes.preemptible: cannot be combined with writeBack or evict: never, because the nodes may lose their memory at any time",
+    ),
 ])))]
 pub struct CacheSpec {
     /// Version of infinicache to run. Defaults to the operator's version when the cache was created

@@ -5,7 +5,7 @@
 //! - [`health`]: the `Degraded`, `Full` and `StoreReachable` conditions;
 //! - [`hosts`], [`fronts`], [`preloaded`]: `SurvivesHostFailure`, `LocalReads` and `Preloaded`;
 //! - [`write_back`], [`links`]: `WriteBack` and `LinksEncrypted`;
-//! - [`origins`]: the `OriginsReachable` condition;
+//! - [`origins`]: the `OriginsReachable` condition; [`preemption`]: `NodesPreempted`;
 //! - [`losses`]: loss totals and the `DataLost` condition;
 //! - [`freshness`]: the timestamp of the status;
 //! - [`figures`]: frequently changing statistics;
@@ -21,6 +21,7 @@ pub mod hosts;
 pub mod links;
 pub mod losses;
 pub mod origins;
+pub mod preemption;
 pub mod preloaded;
 pub mod ready;
 pub mod stalled;
@@ -57,6 +58,7 @@ impl View<'_> {
                 fronts::local_reads(self),
                 preloaded::preloaded(self),
                 origins::origins_reachable(self),
+                preemption::nodes_preempted(self),
                 write_back::write_back(self),
                 links::links_encrypted(self),
             ])

@@ -9,7 +9,7 @@ use infinicache_wire::{
 use kube::api::DynamicObject;
 use serde_json::{Value, json};
 
-use super::{CachePart, Desired, part::fingerprint};
+use super::{CachePart, Desired, part::fingerprint, preemption};
 use crate::{
     kinds::Kind,
     names::{SET_LABEL, TEMPLATE_LABEL},
@@ -74,6 +74,9 @@ impl Desired<'_> {
         }
         let template = &mut document["spec"]["template"];
         self.schedule(&mut template["spec"], &self.cache.spec.nodes.scheduling);
+        if self.cache.spec.nodes.preemptible == Some(true) {
+            preemption::make_preemptible(&mut template["spec"], self.runtime());
+        }
         self.leave_user_to_platform(&mut template["spec"]["containers"][0]);
         if self.spreads_nodes() {
             self.spread(template, number);

@@ -21,6 +21,7 @@ pub(crate) fn refusal(desired: &Desired<'_>, observed: &Observed) -> Option<Prob
     }
     let cause = lost_store(desired, observed)
         .or_else(|| stranded_backlog(desired, observed))
+        .or_else(|| unfit_for_preemption(desired, observed))
         .or_else(|| too_little_room(desired, observed));
     let message = match cause {
         Some(cause) => format!("{cause}. {}", how_to_force(cache)),
@@ -62,6 +63,22 @@ fn too_little_room(desired: &Desired<'_>, observed: &Observed) -> Option<String>
         Vec::from_iter(shortage.fields).join(", "),
         rounded_size(shortage.room),
     ))
+}
+
+/// Finds content that exists nowhere else and must stay, in a cache that is to run on spare memory.
+fn unfit_for_preemption(desired: &Desired<'_>, observed: &Observed) -> Option<String> {
+    let report = observed.leader()?;
+    let kept = report.kept.unwrap_or_default();
+    let problem = if desired.cache.spec.nodes.preemptible != Some(true) {
+        return None;
+    } else if report.has_backlog() {
+        "unflushed writes. Wait for the flush, or remove writeBack in an edit of its own"
+    } else if kept.reserved_bytes > 0 && kept.used_bytes > kept.pinned_bytes {
+        "values with evict: never. Delete them, or set evict: auto in an edit of its own"
+    } else {
+        return None;
+    };
+    Some(format!("nodes.preemptible: the cache has {problem}"))
 }
 
 /// Finds a backlog whose bucket is in neither the spec nor the status, as after an upgrade of the operator.

@@ -103,6 +103,11 @@ impl<'a> ObservedNode<'a> {
         self.pods.iter().any(|pod| pod.running) && !self.is_empty()
     }
 
+    /// Returns whether a pod that may hold chunks is stopping.
+    pub fn is_leaving(&self) -> bool {
+        self.pods.iter().any(|pod| pod.running && pod.terminating) && !self.is_empty()
+    }
+
     /// Returns whether the node has non-terminating pods, none of which is ready.
     pub fn is_pending(&self) -> bool {
         self.staying_pods().next().is_some() && !self.is_awake()

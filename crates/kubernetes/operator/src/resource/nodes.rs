@@ -95,6 +95,10 @@ pub struct Nodes {
     )]
     pub scheduling: Scheduling,
 
+    /// Runs the nodes on spare memory. They yield to every ordinary pod within 10 seconds, and start no hosts
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub preemptible: Option<bool>,
+
     /// Number of nodes that always have a pod. Values are spread over at least this many nodes, up
     /// to code.data + code.parity
     #[schemars(range(min = 0, max = 500))]
@@ -139,6 +143,7 @@ impl Default for Nodes {
         Self {
             runtime: None,
             scheduling: Scheduling::default(),
+            preemptible: None,
             min: 0,
             max: 14,
             memory: "1Gi".into(),

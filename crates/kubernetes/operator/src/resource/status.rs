@@ -137,7 +137,7 @@ pub struct NodeCounts {
     pub awake: i32,
     /// Nodes whose pod is not ready
     pub pending: i32,
-    /// Nodes that are being drained before deletion
+    /// Nodes that are handing over their chunks, because they or their pods are being deleted
     pub draining: i32,
 }
 

@@ -56,6 +56,10 @@ pub(super) fn figures(view: &View<'_>) -> CacheFigures {
     };
     let hosts = report.hosts.as_ref();
     let kept = kept::size_in(report);
+    // The leader counts chunks as present until their node has gone.
+    let nodes = view.observed.nodes(&view.desired.names);
+    let leaving = nodes.iter().filter(|node| node.is_leaving()).count();
+    let survivable = (report.losses_survivable as usize).saturating_sub(leaving);
     // Proxies of 0.1.0 report parked values without their bytes.
     let has_parked_bytes = report.parked_bytes > 0 || report.parked_objects == 0;
     CacheFigures {
@@ -73,7 +77,7 @@ pub(super) fn figures(view: &View<'_>) -> CacheFigures {
             .map(size),
         kept: (kept.chunk_bytes > 0).then(|| size(kept.bytes)),
         degraded_objects: Some(rounded(damaged_objects(report))),
-        losses_survivable: i32::try_from(report.losses_survivable).ok(),
+        losses_survivable: i32::try_from(survivable).ok(),
         host_losses_survivable: hosts.map(|it| it.losses_survivable.into()),
         hosts: hosts.map(|it| it.count.into()),
         code: hosts.map(|it| it.code.clone()),
@@ -119,7 +123,7 @@ pub(super) fn nodes(view: &View<'_>, class: NodeClass) -> NodeCounts {
     let nodes = view.observed.nodes(&view.desired.names);
     for node in nodes.iter().filter(|node| node.class == class) {
         counts.defined += i32::from(node.is_in_pool());
-        counts.draining += i32::from(!node.is_in_pool());
+        counts.draining += i32::from(!node.is_in_pool() || node.is_leaving());
         counts.awake += i32::from(node.is_awake());
         counts.pending += i32::from(node.is_pending());
     }

@@ -152,6 +152,14 @@ fn full(view: &View<'_>, report: &CacheReport) -> Verdict {
     let max = view.desired.pool(NodeClass::Memory).nodes;
     let has_spare_nodes = report.wanted_nodes.is_some_and(|wanted| wanted < max);
     let advice = match class {
+        _ if view
+            .observed
+            .pods
+            .iter()
+            .any(|pod| pod.awaits_spare_memory()) =>
+        {
+            "more nodes start when other pods leave room".into()
+        }
         _ if view.observed.has_blocked_pods() => {
             "more nodes cannot start; see the Stalled condition".into()
         }

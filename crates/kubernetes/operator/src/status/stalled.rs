@@ -90,7 +90,7 @@ fn problems(view: &View<'_>) -> Vec<Problem> {
         );
     }
     for pod in observed.pods.iter().filter(|pod| !pod.terminating) {
-        if let Some(problem) = pod_problem(view, pod) {
+        if let Some(problem) = pod_problem(view, pod).filter(|_| !pod.awaits_spare_memory()) {
             add(problem.reason, problem.message);
         }
     }

@@ -61,6 +61,35 @@ async fn lower_capacity_waits_for_the_flush_also_during_a_failover() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn spare_memory_waits_until_nothing_is_irreplaceable() {
+    let buckets = json!([
+        { "name": "ckpt", "origin": "s3://ckpt", "writeThrough": true, "public": true },
+        { "name": "jobs", "quota": "512Mi" },
+    ]);
+    let patch = json!({ "nodes": { "preemptible": true }, "buckets": buckets });
+    let is_preemptible = |cache: &LiveCache| {
+        let node = cache.world.template(Kind::DEPLOYMENT, "media-node-0");
+        node["spec"]["priorityClassName"].is_string()
+    };
+    for (promise, text) in [
+        (UNFLUSHED, "unflushed writes"),
+        (Promise::NeverEvicted("jobs"), "evict: never"),
+    ] {
+        let mut cache = holding(promise).await;
+        assert_stalls(&mut cache, patch.clone(), "WouldLoseData", text).await;
+        assert!(!is_preemptible(&cache));
+        cache.content.is_origin_up = true;
+        cache.content.empty_bucket("jobs");
+        assert_eq!(cache.settle().await, None);
+        assert!(is_preemptible(&cache));
+    }
+    let mut cache = holding(Promise::Pinned).await;
+    cache.edit(&patch);
+    assert_eq!(cache.settle().await, None);
+    assert!(is_preemptible(&cache));
+}
+
+#[tokio::test(start_paused = true)]
 async fn annotation_overrides_the_refusal_of_its_generation_only() {
     let mut cache = holding(Promise::Pinned).await;
     let annotate = |cache: &LiveCache| {

@@ -11,7 +11,7 @@
 //! - `units`: accepted formats of sizes, durations, dates and passwords;
 //! - `origins`: the origin settings of policies; `buckets`: buckets and mirrors;
 //! - `plain_pods`: nodes without Knative; `hosts`: spreading, zones and host failures;
-//! - `fronts`: the pods behind the client Service; `preload`: declared content;
+//! - `fronts`: the pods behind the client Service; `preload`: declared content; `preemption`: spare memory;
 //! - `write_back`: unflushed writes; `links`: switching encryption on and off;
 //! - `client_tls`: the addresses for clients while TLS is switched on or off;
 //! - `capacity`: derived sizes; `rebalance`: drains and moves; `managed`: admission and other platforms;
@@ -48,6 +48,7 @@ mod losses;
 mod managed;
 mod origins;
 mod plain_pods;
+mod preemption;
 mod preload;
 mod program;
 mod quota;

@@ -171,6 +171,25 @@
   fields:
     /message: "Cache.infinicache.io \"media2\" is invalid: spec: Invalid value: \"object\": nodes.min: must be at most nodes.max"
     /reason: Invalid
+- what: write-back on spare memory
+  status: 422
+  fields:
+    /message: "Cache.infinicache.io \"media2\" is invalid: spec: Invalid value: \"object\": nodes.preemptible: cannot be combined with writeBack or evict: never, because the nodes may lose their memory at any time"
+    /reason: Invalid
+- what: a bucket that never evicts on spare memory
+  status: 422
+  fields:
+    /message: "Cache.infinicache.io \"media2\" is invalid: spec: Invalid value: \"object\": nodes.preemptible: cannot be combined with writeBack or evict: never, because the nodes may lose their memory at any time"
+    /reason: Invalid
+- what: a policy that never evicts on spare memory
+  status: 422
+  fields:
+    /message: "Cache.infinicache.io \"media2\" is invalid: spec: Invalid value: \"object\": nodes.preemptible: cannot be combined with writeBack or evict: never, because the nodes may lose their memory at any time"
+    /reason: Invalid
+- what: a bucket that evicts on spare memory
+  status: 201
+  fields:
+    /spec/nodes/preemptible: true
 - what: max nodes above the limit
   status: 422
   fields:

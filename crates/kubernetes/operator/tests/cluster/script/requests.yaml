@@ -158,6 +158,35 @@
     kind: Cache
     metadata: {name: media2}
     spec: {nodes: {min: 20}}
+- what: write-back on spare memory
+  ask: create infinicache.io/v1alpha1/caches?dryRun=All
+  body:
+    apiVersion: infinicache.io/v1alpha1
+    kind: Cache
+    metadata: {name: media2}
+    spec: {nodes: {preemptible: true}, buckets: [{name: ckpt, origin: "s3://ckpt", writeBack: {}}]}
+- what: a bucket that never evicts on spare memory
+  ask: create infinicache.io/v1alpha1/caches?dryRun=All
+  body:
+    apiVersion: infinicache.io/v1alpha1
+    kind: Cache
+    metadata: {name: media2}
+    spec: {nodes: {preemptible: true}, buckets: [{name: jobs, quota: 1Gi, evict: never}]}
+- what: a policy that never evicts on spare memory
+  ask: create infinicache.io/v1alpha1/caches?dryRun=All
+  body:
+    apiVersion: infinicache.io/v1alpha1
+    kind: Cache
+    metadata: {name: media2}
+    spec: {nodes: {preemptible: true}, policies: [{prefix: jobs/, quota: 1Gi, evict: never}]}
+- what: a bucket that evicts on spare memory
+  ask: create infinicache.io/v1alpha1/caches?dryRun=All
+  body:
+    apiVersion: infinicache.io/v1alpha1
+    kind: Cache
+    metadata: {name: media2}
+    spec: {nodes: {preemptible: true}, buckets: [{name: jobs, evict: auto}]}
+  fields: [/spec/nodes/preemptible]
 - what: max nodes above the limit
   ask: create infinicache.io/v1alpha1/caches
   body:

@@ -1,0 +1,76 @@
+//! Checks nodes that run on spare memory, and the status while nodes are preempted.
+
+use infinicache_operator::kinds::Kind;
+use serde_json::json;
+
+use crate::{growth::serving, plain_pods::plain, world::World};
+
+#[tokio::test(start_paused = true)]
+async fn preemptible_nodes_get_the_class_and_a_short_notice() {
+    for (runtime, kind, grace) in [
+        ("Pods", Kind::DEPLOYMENT, "terminationGracePeriodSeconds"),
+        ("Knative", Kind::NODE, "timeoutSeconds"),
+    ] {
+        let nodes = json!({ "runtime": runtime, "preemptible": true });
+        let world = serving(plain(json!({ "nodes": nodes })), 3).await;
+        let pod = &world.template(kind, "media-node-0")["spec"];
+        assert_eq!(pod["priorityClassName"], "infinicache-preemptible");
+        assert_eq!(pod[grace], 10);
+        let drain = json!({ "name": "INFINICACHE_DRAIN", "value": "8s" });
+        assert!(
+            pod["containers"][0]["env"]
+                .as_array()
+                .unwrap()
+                .contains(&drain)
+        );
+        let proxy = world.template(Kind::DEPLOYMENT, "media-proxy");
+        assert!(proxy["spec"]["priorityClassName"].is_null());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn status_counts_preempted_nodes_as_gone() {
+    let world = serving(plain(json!({})), 3).await;
+    world.fill("media", 100);
+    world.settle("media").await;
+    assert_eq!(world.status("media")["lossesSurvivable"], 1);
+    assert_eq!(world.condition("media", "NodesPreempted"), None);
+
+    world.edit(Kind::POD, &world.pods("node")[0], |pod| {
+        pod["metadata"]["deletionTimestamp"] = json!("2100-01-01T00:00:00Z");
+        let conditions = pod["status"]["conditions"].as_array_mut().unwrap();
+        conditions.push(
+            json!({ "type": "DisruptionTarget", "status": "True", "reason": "PreemptionByScheduler" }),
+        );
+    });
+    world.reconcile("media").await.unwrap();
+    let status = world.status("media");
+    assert_eq!(status["lossesSurvivable"], 0);
+    assert_eq!(status["nodes"]["draining"], 1);
+    let [_, reason, message] = world.condition("media", "NodesPreempted").unwrap();
+    assert_eq!(reason, "Preempted");
+    assert!(message.contains("yielding to other pods: 1"), "{message}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiting_for_spare_memory_needs_no_person() {
+    for (priority, is_stalled) in [(0, true), (-5, false)] {
+        let world = World::new();
+        world.api.state().store.memory = Some(8 << 30);
+        world.write("media", plain(json!({ "nodes": { "memory": "100Gi" } })));
+        world.run("media", 10, 1).await;
+        // The API server copies the priority from the pod's class.
+        for name in world.pods("node") {
+            world.edit(Kind::POD, &name, |pod| {
+                pod["spec"]["priority"] = json!(priority);
+            });
+        }
+        world.reconcile("media").await.unwrap();
+        assert_eq!(world.condition("media", "Stalled").is_some(), is_stalled);
+        let preempted = world.condition("media", "NodesPreempted");
+        assert_eq!(
+            preempted.is_some_and(|[.., message]| message.contains("Insufficient memory")),
+            !is_stalled
+        );
+    }
+}
