@@ -9,6 +9,9 @@ from mirrors.system import until
 
 from .kubelet import Host, Refused, Volume
 
+# The settings of a mirror that waits for stalled files.
+PATIENT = "revalidate-after=0s,origin-timeout=90s"
+
 
 class VolumeCase(Case):
     """Has a hub with `self.files` as acme/model, and a cache that mirrors it and has the bucket `data`."""

@@ -10,7 +10,7 @@ from mirrors.clients import fetch
 from mirrors.hub import random_model
 from mirrors.system import MIB, until
 
-from .case import VolumeCase, size_of
+from .case import PATIENT, VolumeCase, size_of
 from .kubelet import Refused, field
 
 
@@ -125,7 +125,7 @@ class Calls(VolumeCase):
         for name in "abc":
             self.hub.add(f"acme/{name}", random_model(name))
         self.hub.add("acme/small", small := {"config.json": b" " * 5000})
-        self.start_host()
+        self.start_host(settings=PATIENT)
         stalled, release = self.stall_large_files()
 
         a, b, c = (self.volume(f"hf://acme/{name}") for name in "abc")

@@ -5,7 +5,7 @@ from mirrors.clients import fetch
 from mirrors.hub import random_model
 from mirrors.system import until
 
-from .case import VolumeCase
+from .case import PATIENT, VolumeCase
 from .cluster import SERVICE, Api, Service, use_own_network
 
 CACHE = "/apis/infinicache.io/v1alpha1/namespaces/acme/caches/media"
@@ -17,7 +17,7 @@ def setUpModule():
 
 class InCluster(VolumeCase):
     def start_cluster(self, *flags):
-        self.start_host(cache_flags=["--cache-name=acme/media"])
+        self.start_host(cache_flags=["--cache-name=acme/media"], settings=PATIENT)
         self.api, self.service = Api(self.sandbox), Service(self.sandbox, self.cache)
         s3, mirror = f"http://{SERVICE}:9000", f"http://{SERVICE}:9001"
         status = {"s3Endpoint": s3, "mirrorEndpoint": mirror}

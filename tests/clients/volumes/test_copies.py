@@ -7,7 +7,7 @@ from mirrors.clients import fetch
 from mirrors.hub import random_model
 from mirrors.system import MIB, until
 
-from .case import VolumeCase, size_of
+from .case import PATIENT, VolumeCase, size_of
 
 
 class Copies(VolumeCase):
@@ -141,7 +141,7 @@ class Copies(VolumeCase):
         self.assert_same(self.volume().publish().read(), self.files)
 
     def test_fill_stops_when_others_take_the_reserve(self):
-        self.start_host()
+        self.start_host(settings=PATIENT)
         self.host.use_own_disk("size=50m")
         stalled, _ = self.stall_large_files()
         volume = self.volume()
