@@ -31,6 +31,9 @@ target() {
     fi
 }
 
+# seconds_since TIME: prints the seconds since that value of $EPOCHREALTIME.
+seconds_since() { awk "BEGIN {printf \"%.1f\", ${EPOCHREALTIME/,/.} - ${1/,/.}}"; }
+
 # Gives every API request a timeout.
 k() { kubectl --request-timeout=60s "$@"; }
 

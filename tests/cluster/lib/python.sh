@@ -70,7 +70,7 @@ upstream_bytes() { client app text "$hub_url/sent"; }
 # The process of each running load, by namespace, and the results of the last one that was stopped.
 declare -A loads=() load=()
 
-# start_load [--probe]: starts pods/load.py in the pod `app`.
+# start_load [OPTIONS...]: starts pods/load.py in the pod `app`.
 start_load() {
     in_python app load.py "$@" >"$scratch/load-$organisation" &
     loads[$organisation]=$!

@@ -1,20 +1,30 @@
 # Installs the CSI plug-in, and starts pods with volumes in the namespace $organisation.
 
-# plugin_manifests ENTRY VALUES: prints the chart's manifests for an entry of KUBELET_DIRS.
+# plugin_values ENTRY: prints the chart's values for an entry of KUBELET_DIRS.
+plugin_values() {
+    local host=${1%%=*} values="volumes.enabled=true,volumes.kubeletDir=${1#*=}"
+    [ "$host" = "$1" ] || values+=",volumes.nodeSelector.kubernetes\\.io/hostname=$(hostname_of "$host")"
+    echo "$values"
+}
+# plugin_manifests ENTRY VALUES [CHART]: prints the chart's manifests for an entry of KUBELET_DIRS.
 plugin_manifests() {
-    local host=${1%%=*} values="volumes.enabled=true,volumes.image=$csi_image,volumes.kubeletDir=${1#*=},$2" rename=
+    local host=${1%%=*} rename=
     if [ "$host" != "$1" ]; then
-        values+=",volumes.nodeSelector.kubernetes\\.io/hostname=$(hostname_of "$host")"
         rename="/^kind: DaemonSet/,/^spec:/s/\"name\":\"infinicache-csi\"/\"name\":\"infinicache-csi-$host\"/"
     fi
-    helm template infinicache "$here/deploy/chart" --namespace "$system" --kube-version 1.32.0 \
-        --show-only templates/volumes.yaml --set "$values" | sed "$rename"
+    helm template infinicache "${3:-$here/deploy/chart}" --namespace "$system" --kube-version 1.32.0 \
+        --show-only templates/volumes.yaml --set "$(plugin_values "$1"),$2" | sed "$rename"
 }
 # install_plugin VALUES: installs or updates the plug-in.
 install_plugin() {
-    local entry set
-    k label namespace "$system" --overwrite pod-security.kubernetes.io/enforce=privileged >/dev/null
-    for entry in "${kubelet_dirs[@]}"; do plugin_manifests "$entry" "$1" | k apply -f - >/dev/null; done
+    local entry
+    allow_plugin
+    for entry in "${kubelet_dirs[@]}"; do plugin_manifests "$entry" "volumes.image=$csi_image,$1" | k apply -f - >/dev/null; done
+    await_plugin
+}
+allow_plugin() { k label namespace "$system" --overwrite pod-security.kubernetes.io/enforce=privileged >/dev/null; }
+await_plugin() {
+    local set
     for set in $(k -n "$system" get daemonsets -l app.kubernetes.io/component=csi -o name); do
         k -n "$system" rollout status "$set" --timeout=180s --request-timeout=0 >/dev/null
     done
@@ -43,8 +53,9 @@ inline() {
                 nodePublishSecretRef: {name: ${2:-media-library-env}}}"
 }
 
-# create_reader NAME HOST FIELDS: creates a pod that has the volume with these fields at /model.
+# create_reader NAME HOST FIELDS [COMMAND]: creates a pod that has the volume with these fields at /model.
 create_reader() {
+    local command=${4:-"[python3, -c, '$idle_program']"}
     in_namespace create -f - >/dev/null <<YAML
 apiVersion: v1
 kind: Pod
@@ -55,7 +66,7 @@ spec:
   automountServiceAccountToken: false
   containers:
     - {name: python, image: "$python_image", imagePullPolicy: IfNotPresent, securityContext: $context,
-       command: [python3, -c, '$idle_program'], resources: {requests: {cpu: 1m}},
+       command: $command, resources: {requests: {cpu: 1m}},
        workingDir: /tests/programs, env: [{name: PYTHONPATH, value: /tests/clients}],
        volumeMounts: [
          {name: model, mountPath: /model},

@@ -9,12 +9,11 @@ import socket
 import ssl
 import sys
 import time
-import urllib.request
 from collections.abc import Callable
 
 from botocore.exceptions import ClientError
 from content import content, digest, model
-from s3 import AUTHORITY, connect, read
+from s3 import AUTHORITY, connect, download, read
 
 TIMEOUT_SECONDS = 600
 COMMANDS: dict[str, Callable[..., object]] = {}
@@ -29,15 +28,10 @@ def keys(count: int) -> list[str]:
     return [f"object-{it}" for it in range(count)]
 
 
-def download(url: str) -> bytes:
-    with urllib.request.urlopen(url, timeout=60, context=ssl.create_default_context(cafile=AUTHORITY)) as response:
-        return response.read()
-
-
 @command
-def put(bucket: str, count: int, size: int) -> None:
+def put(bucket: str, count: int, size: int, first: int = 0) -> None:
     client = connect()
-    for key in keys(count):
+    for key in keys(count)[first:]:
         client.put_object(Bucket=bucket, Key=key, Body=content(key, size))
 
 
@@ -51,6 +45,14 @@ def missing(bucket: str, count: int, size: int, endpoint: str | None = None) -> 
         assert found in (None, content(key, size)), f"{key} has wrong bytes"
         gone += found is None
     return gone
+
+
+@command
+def unlike_origin(bucket: str, endpoint: str) -> int:
+    """Returns how many objects of the load have other bytes in the origin than in the cache."""
+    cache, origin = connect(), connect(endpoint=endpoint)
+    written = [it["Key"] for it in cache.list_objects_v2(Bucket=bucket, Prefix="load/")["Contents"]]
+    return sum(read(cache, bucket, key) != read(origin, bucket, key) for key in written)
 
 
 @command

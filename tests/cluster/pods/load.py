@@ -1,22 +1,27 @@
-"""Usage: load.py [--probe]
+"""Usage: load.py [--probe] [--light] [--models BYTES [--read-only]]
 
 Writes and checks objects in the bucket `data` with boto3's default settings, until /files/stop exists.
-One more client has shorter timeouts.
+One more client has shorter timeouts. --models also reads the models of upstream.py, which have that size.
+--light writes a tenth as much and less often, for a long run whose writes all stay in a backlog.
 Prints `started`, and at the end a line with a name and a number for each result.
 """
 
+import argparse
+import http.client
 import itertools
+import os
 import signal
 import sys
 import time
+from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError, ReadTimeoutError
-from content import content
-from s3 import connect, read
+from content import content, model
+from s3 import connect, download, read
 
 BUCKET = "data"
 STOP = Path("/files/stop")
@@ -33,11 +38,12 @@ DEFAULT_TIMEOUT_SECONDS = 60
 class Worker:
     """A client that overwrites its own keys, one of each size, and reads each before it does."""
 
-    def __init__(self, name: str, reconnects: bool, config: Config | None = None) -> None:
+    def __init__(self, name: str, reconnects: bool, is_light: bool, config: Config | None = None) -> None:
         self.client = connect(config)
         self.client.meta.events.register("response-received.s3", self.record_attempt)
         self.reconnects = reconnects
-        self.sizes = {f"load/{name}/{size}": size for size in SIZES}
+        self.sizes = {f"load/{name}/{size}": size for size in (SIZES[:-1] if is_light else SIZES)}
+        self.pause = 1 if is_light else 0.25
         self.versions = itertools.count()
         self.acknowledged: dict[str, int] = {}
         # A write that has failed may still take effect.
@@ -105,9 +111,44 @@ class Worker:
             self.measure(self.write, key)
             if self.reconnects:
                 self.client.close()
-            time.sleep(0.25)
+            time.sleep(self.pause)
         for key in self.sizes:
             self.check(key)
+
+
+class ModelReader:
+    """Reads acme/model from the mirror and acme/weights from the bucket `weights`, without retries."""
+
+    def __init__(self, size: int) -> None:
+        self.client = connect(Config(retries={"total_max_attempts": 1}))
+        sources = {"acme/model": self.from_mirror, "acme/weights": self.from_bucket}
+        self.files = [(source, *file) for name, source in sources.items() for file in model(name, size).items()]
+        self.counts = dict.fromkeys(("model_reads", "failed", "wrong"), 0)
+        self.longest = 0.0
+
+    def from_mirror(self, path: str) -> bytes | None:
+        return download(f"{os.environ['HF_ENDPOINT']}/acme/model/resolve/main/{path}")
+
+    def from_bucket(self, path: str) -> bytes | None:
+        return read(self.client, "weights", path)
+
+    def record(self, counter: str, detail: str) -> None:
+        self.counts[counter] += 1
+        print(f"{time.strftime('%T')} {counter}: {detail}", file=sys.stderr)
+
+    def run(self) -> None:
+        files = itertools.cycle(self.files)
+        while not STOP.exists():
+            source, path, expected = next(files)
+            begin = time.monotonic()
+            try:
+                if source(path) != expected:
+                    self.record("wrong", f"{path} {source.__name__}")
+            except (BotoCoreError, ClientError, OSError, http.client.HTTPException) as error:
+                self.record("failed", f"{path} {source.__name__}: {error!r}")
+            self.counts["model_reads"] += 1
+            self.longest = max(self.longest, time.monotonic() - begin)
+            time.sleep(0.1)
 
 
 class Probe:
@@ -143,22 +184,38 @@ class Probe:
 
 
 def main() -> None:
+    parser = argparse.ArgumentParser()
+    parser.add_argument("--probe", action="store_true")
+    parser.add_argument("--light", action="store_true")
+    parser.add_argument("--models", type=int)
+    parser.add_argument("--read-only", action="store_true")
+    options = parser.parse_args()
     signal.alarm(TIMEOUT_SECONDS)
     STOP.unlink(missing_ok=True)
-    # Only new connections notice an endpoint that refuses them.
-    workers = [Worker(str(it), reconnects=it == 0) for it in range(4)]
-    advised = Worker("advised", reconnects=False, config=ADVISED)
-    workers.append(advised)
-    probe = Probe() if "--probe" in sys.argv else None
-    with ThreadPoolExecutor(len(workers)) as pool:
-        runs = [pool.submit(it.run) for it in workers]
+    workers = []
+    if not options.read_only:
+        # Only new connections notice an endpoint that refuses them.
+        workers = [Worker(str(it), reconnects=it == 0, is_light=options.light) for it in range(4)]
+        workers.append(Worker("advised", reconnects=False, is_light=options.light, config=ADVISED))
+    readers = [ModelReader(options.models)] if options.models else []
+    clients: list[Worker | ModelReader] = [*workers, *readers]
+    probe = Probe() if options.probe else None
+    with ThreadPoolExecutor(len(clients)) as pool:
+        runs = [pool.submit(it.run) for it in clients]
         print("started", flush=True)
         results = probe.run() if probe else {}
         for run in runs:
             run.result()
-    results |= {name: sum(it.counts[name] for it in workers) for name in COUNTERS}
-    results |= {f"{name}_ms": round(1000 * max(worker.longest[name] for worker in workers[:-1])) for name in DURATIONS}
-    results["longest_advised_ms"] = round(1000 * advised.longest["longest"])
+    counts = Counter(dict.fromkeys(COUNTERS, 0))
+    for client in clients:
+        counts.update(client.counts)
+    results |= counts
+    if workers:
+        *defaults, advised = workers
+        results |= {f"{name}_ms": round(1000 * max(it.longest[name] for it in defaults)) for name in DURATIONS}
+        results["longest_advised_ms"] = round(1000 * advised.longest["longest"])
+    if readers:
+        results["longest_model_read_ms"] = round(1000 * readers[0].longest)
     for name, value in results.items():
         print(name, value)
 

@@ -1,11 +1,12 @@
-"""Usage: models.py serve BYTES | digest DIRECTORY | get URL
+"""Usage: models.py serve BYTES | digest DIRECTORY | watch NAME BYTES | get URL
 
 `serve` runs a hub on port 8000 of the pod's address, and its downloads on 8001. It has acme/large with that size,
 acme/small, and the gated acme/gated. `digest` prints one hash of all files in a directory, and `get` a response.
+`watch` checks again and again that /model has that model of upstream.py, and fails if it does not.
 
 The hub's /control/sent has the bytes that it has sent, /control/sent_at the time of the last weights, and
 /control/token a token for acme/gated. /control/digest/NAME has the hash of a model, /control/commit/NAME gives one
-new weights of 8 MiB, and /control/pace/SECONDS makes those take that long.
+new weights of 8 MiB, and /control/pace/SECONDS makes those take that long. /control/add/NAME/BYTES adds a model.
 """
 
 import hashlib
@@ -67,20 +68,38 @@ class ControlledHub(Hub):
             case ["control", "commit", name]:
                 self.repositories["model", f"acme/{name}"].commit(model(str(time.time()), SMALL_BYTES))
                 return Reply(200)
+            case ["control", "add", name, size]:
+                added = self.add(f"acme/{name}", model(name, int(size)))
+                added.entries(added.refs["main"])
+                return Reply(200)
             case ["control", "pace", seconds]:
                 self.network.rate = SMALL_BYTES / int(seconds) if int(seconds) else None  # type: ignore[assignment]
                 return Reply(200)
         return None
 
 
-def main(command: str, argument: str) -> None:
+def digest_of_directory(directory: str) -> str:
+    files = (path for path in Path(directory).rglob("*") if not path.is_dir())
+    return digest_of((str(path.relative_to(directory)), path.read_bytes()) for path in files)
+
+
+def watch(name: str, size: int) -> None:
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+    expected = digest_of(model(name, size).items())
+    while digest_of_directory("/model") == expected:
+        time.sleep(3)
+    sys.exit(f"/model does not have the files of {name}")
+
+
+def main(command: str, argument: str, size: str = "0") -> None:
     if command == "serve":
         server.LOCAL = os.environ["POD_IP"]
         ControlledHub(int(argument))
         signal.pause()
     elif command == "digest":
-        files = (path for path in Path(argument).rglob("*") if not path.is_dir())
-        print(digest_of((str(path.relative_to(argument)), path.read_bytes()) for path in files))
+        print(digest_of_directory(argument))
+    elif command == "watch":
+        watch(argument, int(size))
     else:
         with urllib.request.urlopen(argument, timeout=60) as response:
             print(response.read().decode())

@@ -1,6 +1,8 @@
-"""The S3 client of a pod that has the cache's Secret in its environment."""
+"""The S3 and HTTP clients of a pod that has the cache's Secret in its environment."""
 
 import os
+import ssl
+import urllib.request
 from typing import Any
 
 import boto3
@@ -29,3 +31,9 @@ def read(client: Any, bucket: str, key: str, **options: str) -> bytes | None:
         return client.get_object(Bucket=bucket, Key=key, **options)["Body"].read()
     except client.exceptions.NoSuchKey:
         return None
+
+
+def download(url: str) -> bytes:
+    context = ssl.create_default_context(cafile=AUTHORITY) if url.startswith("https:") else None
+    with urllib.request.urlopen(url, timeout=60, context=context) as response:
+        return response.read()

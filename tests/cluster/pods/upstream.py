@@ -1,7 +1,8 @@
 """Usage: upstream.py BYTES BYTES_OF_THE_LARGE_MODEL
 
 Serves a hub on port 8000 of the pod's address, its downloads on 8001, and a registry on 8003.
-The hub's /sent has the number of bytes that they all have sent.
+The hub's /sent has the number of bytes that they all have sent, and /downloads/NAME the requests for the
+weights of acme/NAME.
 """
 
 import contextlib
@@ -53,6 +54,17 @@ class Registry:
         return file_reply(request, data, {"Content-Type": kind, "Docker-Content-Digest": name, "ETag": f'"{name}"'})
 
 
+def statistics(hub: Hub, request: Request) -> Reply | None:
+    match request.path.split("/")[1:]:
+        case ["sent"]:
+            return json_reply(hub.network.sent)
+        case ["downloads", name]:
+            repository = hub.repositories["model", f"acme/{name}"]
+            paths = {f"/objects/{file.xet_hash}" for file in repository.commits[repository.refs["main"]].values()}
+            return json_reply(sum(it.method == "GET" and it.path in paths for it in hub.downloads.requests))
+    return None
+
+
 def main(size: int, large_size: int) -> None:
     server.LOCAL = os.environ["POD_IP"]
     sandbox = FixedPorts()
@@ -63,7 +75,7 @@ def main(size: int, large_size: int) -> None:
     large = hub.add("acme/large", {path: content(path, SHARD_BYTES) for path in shards})
     # Hash the files now, or the first listing would time out.
     large.entries(large.refs["main"])
-    hub.intercept = lambda request: json_reply(hub.network.sent) if request.path == "/sent" else None
+    hub.intercept = lambda request: statistics(hub, request)
     Server(sandbox, hub.network, Registry(size).respond)
     signal.pause()
 

@@ -1,4 +1,4 @@
-# The step for the CSI plug-in. Its times compare the clocks of two hosts.
+# The steps for the CSI plug-in. Their times compare the clocks of two hosts.
 
 mounted() {
     local size=$((1024 * mib)) all host
@@ -28,6 +28,68 @@ mounted() {
     install_plugin volumes.sizeLimit=0
     expect "bytes that remain with a limit of 0" "$(plugin_metric "${all[0]}" unused_bytes)" -eq 0
     remove_plugin
+}
+
+crowded() {
+    local host
+    host=$(hosts | sed -n 1p)
+    install_plugin volumes.sizeLimit=1100Mi
+    new_namespace crowded
+    start_models 0
+    create_cache "nodes: {min: 6}, mirrors: [$hub_mirror], buckets: [{name: data}, {name: many}]"
+    await_cache
+    start_app app
+
+    small_volumes_pass_slow_fills "$host"
+    many_files_are_mounted_again "$host"
+
+    delete_readers
+    install_plugin volumes.sizeLimit=0
+    remove_plugin
+}
+
+# time_mount WHAT NAME HOST SOURCE: starts a reader, and reports how long its volume took.
+time_mount() {
+    local begin=$EPOCHREALTIME elapsed
+    start_reader "$2" "$3" "$(inline "$4")"
+    elapsed=$(seconds_since "$begin")
+    target "the mount of $1" "$(mount_of "$3" "$2" seconds)" 3 s
+    # The plug-in times only the call that succeeded.
+    target "from creating that pod until it is ready" "$elapsed" 15 s
+}
+
+small_volumes_pass_slow_fills() {
+    local name
+    client app put data 1 5000
+    hub_control add/tiny/5000 >/dev/null
+    for name in first second; do hub_control "add/$name/$((96 * mib))" >/dev/null; done
+    # 1 MiB/s.
+    hub_control pace/8 >/dev/null
+    for name in first second; do create_reader "slow-$name" "$1" "$(inline "hf://acme/$name")"; done
+    for name in first second; do until_true 60 "the $name fill runs" has_event "slow-$name" '^fetching'; done
+
+    time_mount "5 kB from a bucket, beside two slow fills" from-bucket "$1" s3://data
+    time_mount "5 kB from the same slow hub" from-hub "$1" hf://acme/tiny
+    expect "the slow pods" "$(in_namespace get pods slow-first slow-second -o jsonpath='{.items[*].status.phase}')" = 'Pending Pending'
+    expect "the small volume's files" "$(digest_in from-hub)" = "$(hub_control digest/tiny)"
+
+    in_namespace delete pod slow-second --timeout=60s --request-timeout=0 >/dev/null
+    hub_control pace/0 >/dev/null
+    await_readers slow-first
+    expect "the slow volume's files" "$(digest_in slow-first)" = "$(hub_control digest/first)"
+    delete_readers
+}
+
+many_files_are_mounted_again() {
+    local count=20000 begin first
+    # Each command of the client has a time limit.
+    for ((first = 0; first < count; first += 5000)); do client app put many $((first + 5000)) 1000 "$first"; done
+    begin=$SECONDS
+    start_reader cold "$1" "$(inline s3://many)"
+    say "FIGURE: the first pod with $count files: $((SECONDS - begin)) s"
+    time_mount "$count files that the host has" warm "$1" s3://many
+    expect "files" "$(in_python warm -c 'import os; print(len(os.listdir("/model")))')" -eq "$count"
+    expect "the second pod's files" "$(digest_in warm)" = "$(digest_in cold)"
 }
 
 share_of() { awk "BEGIN {printf \"%.4f\", $1 / $2}"; }

@@ -25,12 +25,14 @@ open_origin() { in_namespace label pod origin app=origin; }
 # origin_lacks COUNT BYTES: prints how many objects of the client's `put` are not in the origin.
 origin_lacks() { client app missing data "$1" "$2" http://origin:9000; }
 
-# flush ARGUMENTS...: runs `infinicache flush` for the bucket.
-flush() {
+# run_cli ARGUMENTS...: runs `infinicache` against the cache, in the pod of start_origin.
+run_cli() {
     local uri
     uri=$(in_namespace get secret media -o jsonpath='{.data.uri}' | base64 -d)
-    kubectl -n "$organisation" exec origin -- infinicache flush data --quiet --server "$uri" "$@"
+    kubectl -n "$organisation" exec origin -- infinicache "$@" --server "$uri"
 }
+# flush ARGUMENTS...: runs `infinicache flush` for the bucket.
+flush() { run_cli flush data --quiet "$@"; }
 
 flushed() {
     local count=4 size=$((2 * mib))
