@@ -2,7 +2,7 @@
 
 # plugin_values ENTRY: prints the chart's values for an entry of KUBELET_DIRS.
 plugin_values() {
-    local host=${1%%=*} values="volumes.enabled=true,volumes.kubeletDir=${1#*=}"
+    local host=${1%%=*} values="volumes.enabled=true,volumes.kubeletDir=${1#*=}${volume_values:+,$volume_values}"
     [ "$host" = "$1" ] || values+=",volumes.nodeSelector.kubernetes\\.io/hostname=$(hostname_of "$host")"
     echo "$values"
 }

@@ -186,6 +186,7 @@ yielded() {
     expect "bytes from the hub for reading it" $(($(upstream_bytes) - sent)) -lt "$metadata_bytes"
 
     # A round does not wait for the repair of the last one's damage.
+    sent=$(upstream_bytes)
     start_load --models "$model_bytes" --read-only
     for round in {1..20}; do
         host=${full_hosts[RANDOM % 3]}
@@ -199,7 +200,7 @@ yielded() {
     expect "reads of the models" "${load[model_reads]}" -ge 100
     expect "failed reads in 20 preemptions" "${load[failed]}" -eq 0
     target "the longest wait of a workload in those" "$longest" 20 s
-    say "FIGURE: the longest read: ${load[longest_model_read_ms]} ms"
+    say "FIGURE: the longest read: ${load[longest_model_read_ms]} ms; from the hub: $((($(upstream_bytes) - sent) / mib)) MiB"
     await_twelve_nodes
     until_true 300 "the pin is complete" pin_is_complete
     free_hosts
