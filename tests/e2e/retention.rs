@@ -273,6 +273,24 @@ async fn pin_stays_follows_its_origin_and_is_fetched_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pin_returns_after_the_loss_of_all_nodes_but_not_after_a_flush() {
+    let it = Setup::start("", |up| up.env("INFINICACHE_NODE_DEAD_AFTER", "10s")).await;
+    it.write_model("small", 2);
+    assert_eq!(it.run("warm --pin models/small/").await.0, 0);
+    for node in it.cluster.nodes().await {
+        node.kill();
+    }
+    it.until_usage("models", "fetched_bytes", 4 * SHARD).await;
+    assert!(it.run("pin ls").await.1.contains("models/small/"));
+
+    let mut redis = it.cluster.redis().await;
+    redis::cmd("FLUSHALL").exec_async(&mut redis).await.unwrap();
+    // Waiting longer cannot fail this.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert!(!it.run("pin ls").await.1.contains("models/small/"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pin_survives_a_failover() {
     let it = Setup::start("", |up| up.proxies(2)).await;
     it.write_model("small", 3);

@@ -64,6 +64,8 @@ pub(crate) struct PinKeeper {
     pub(crate) interval: Duration,
     /// The keys of the mirror's responses about each pin. In the list, they would leave room for a third as many files.
     pub(crate) metadata: Mutex<BTreeMap<String, BTreeSet<String>>>,
+    /// The list as it was last read, and how often it had been lost by then.
+    pub(crate) last_list: Mutex<(Vec<Pin>, u64)>,
 }
 
 impl PinKeeper {
@@ -118,8 +120,24 @@ impl PinKeeper {
         }
     }
 
+    /// Writes the pins again if their list has been lost with its nodes.
+    async fn restore(&self) -> Result<()> {
+        let losses = self.cache.room().lost_pin_lists();
+        let (mut lost, known_losses) = self.last_list.lock().clone();
+        if losses != known_losses {
+            let restore = |pins: &mut Vec<Pin>| {
+                lost.retain(|old| pins.iter().all(|pin| pin.name != old.name));
+                pins.extend_from_slice(&lost);
+            };
+            Box::pin(self.store.connect().await?.change_pins(restore)).await?;
+            self.last_list.lock().1 = losses;
+        }
+        Ok(())
+    }
+
     /// Adds and removes declared pins, and returns whether any was added.
     async fn declare(&self) -> Result<bool> {
+        self.restore().await?;
         if self.cache.room().pins_version().is_none()
             && self.preloads.select(|it| it.pinned).is_empty()
         {
@@ -156,6 +174,10 @@ impl PinKeeper {
                 metadata.retain(|name, _| pins.iter().any(|pin| pin.name == *name));
                 self.cache.room().set_pinned(pinned(&pins, &metadata));
                 self.preloads.record_pins(&pins);
+                let (last, known_losses) = &mut *self.last_list.lock();
+                if *known_losses == self.cache.room().lost_pin_lists() {
+                    last.clone_from(&pins);
+                }
                 return Ok(pins);
             }
         }

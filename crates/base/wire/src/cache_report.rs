@@ -16,8 +16,8 @@ pub const MAX_NODES_ANNOTATION: &str = "infinicache.io/max-nodes";
 /// Label on a node's pods, if it runs without Knative: the name of the node.
 pub const NODE_LABEL: &str = "infinicache.io/node";
 
-/// The reasons of a pod's `DisruptionTarget` condition which say that other pods need its resources.
-pub const PREEMPTION_REASONS: [&str; 2] = ["PreemptionByScheduler", "TerminationByKubelet"];
+/// The reason of the `DisruptionTarget` condition of a pod that must make room for another.
+pub const PREEMPTION_REASON: &str = "PreemptionByScheduler";
 
 /// The state of a cache, as seen by its proxy.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -269,6 +269,8 @@ pub struct KeptReport {
     pub used_bytes: u64,
     /// Size of the pinned pages.
     pub pinned_bytes: u64,
+    /// Size of the values with `evict=never` on the nodes. Reported since 0.5.0.
+    pub never_evicted_bytes: u64,
 }
 
 /// The size of objects that are never evicted.

@@ -38,8 +38,8 @@ pub struct ObservedPod {
     pub site: Site,
     /// True if the pod is terminating.
     pub leaving: bool,
-    /// True if the scheduler or the kubelet stops the pod to make room for others.
-    pub is_preempted: bool,
+    /// True if the pod has been preempted, or has too short a notice to wait for a replacement.
+    pub is_urgent: bool,
 }
 
 /// The failure domains of a process. A field is empty if it is unknown.

@@ -55,7 +55,7 @@ pub struct Member {
     /// The accounting of its memory.
     pub memory: MemberMemory,
     draining: AtomicBool,
-    preempted: AtomicBool,
+    urgent: AtomicBool,
     left: AtomicBool,
     /// True once the pool no longer needs its vote, and once it has confirmed a ping that says so.
     released: AtomicBool,
@@ -85,7 +85,7 @@ impl Member {
             }),
             memory: MemberMemory::new(hello.capacity, hello.memory),
             draining: AtomicBool::new(false),
-            preempted: AtomicBool::new(false),
+            urgent: AtomicBool::new(false),
             left: AtomicBool::new(false),
             released: AtomicBool::new(false),
             release_confirmed: AtomicBool::new(false),
@@ -185,13 +185,13 @@ impl Member {
         self.draining.load(Relaxed)
     }
 
-    /// Returns whether its pod is being stopped because other pods need its resources.
-    pub fn is_preempted(&self) -> bool {
-        self.preempted.load(Relaxed)
+    /// Returns whether its pod has been preempted, or has too short a notice to wait for a replacement.
+    pub fn is_urgent(&self) -> bool {
+        self.urgent.load(Relaxed)
     }
 
-    pub(crate) fn set_preempted(&self, preempted: bool) {
-        self.preempted.store(preempted, Relaxed);
+    pub(crate) fn set_urgent(&self, urgent: bool) {
+        self.urgent.store(urgent, Relaxed);
     }
 
     /// Returns whether its chunks must be moved, because it is draining or surplus.

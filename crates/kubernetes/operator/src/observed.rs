@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use infinicache_wire::{
     LinkEncryption,
-    cache_report::{CacheReport, NODE_LABEL, PREEMPTION_REASONS},
+    cache_report::{CacheReport, NODE_LABEL, PREEMPTION_REASON},
 };
 use k8s_openapi::{apimachinery::pkg::apis::meta::v1::Time, jiff::Timestamp};
 use kube::{ResourceExt, api::DynamicObject};
@@ -121,7 +121,7 @@ pub struct ObservedPod {
     pub since: Option<Timestamp>,
     /// True if the pod is terminating.
     pub terminating: bool,
-    /// True if the scheduler or the kubelet stops the pod to make room for others.
+    /// True if the scheduler stops the pod to make room for others.
     pub is_preempted: bool,
     /// True if its priority is below that of ordinary pods.
     pub has_low_priority: bool,
@@ -161,7 +161,7 @@ impl ObservedPod {
                 .or(pod.creation_timestamp().map(|Time(time)| time)),
             terminating: pod.metadata.deletion_timestamp.is_some(),
             is_preempted: condition(pod, "DisruptionTarget")
-                .is_some_and(|it| it.is_true() && PREEMPTION_REASONS.contains(&it.reason)),
+                .is_some_and(|it| it.is_true() && it.reason == PREEMPTION_REASON),
             has_low_priority: pod.data["spec"]["priority"].as_i64().unwrap_or(0) < 0,
             trouble: trouble(pod),
         }

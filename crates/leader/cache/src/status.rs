@@ -89,7 +89,12 @@ impl Cache {
             collections,
             write_back: self.features.write_back.backlog_reports(),
             pinnable_bytes: Some(kept.room_bytes),
-            kept: Some(kept).filter(|it| it.reserved_bytes > 0 || it.pinned_bytes > 0),
+            kept: Some(kept).filter(|it| {
+                it.reserved_bytes
+                    .max(it.pinned_bytes)
+                    .max(it.never_evicted_bytes)
+                    > 0
+            }),
             kept_size: Some(kept_size),
             epoch: self.epoch(),
             restarted_empty: self.features.recovery.has_restarted_empty(),

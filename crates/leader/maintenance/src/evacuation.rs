@@ -99,10 +99,7 @@ async fn evacuate(
     reencode_after: Duration,
 ) -> Result<u64, Error> {
     let rescue = || Rescue::new(cache, object, reencode_after);
-    // The search for a target would wait for nodes that do not start. An unflushed write has its own rules.
-    let hopeless =
-        rescue().filter(|it| it.is_too_wide() && cache.placement.promise(object).is_none());
-    let rescue = match hopeless {
+    let rescue = match rescue().filter(Rescue::cannot_move) {
         Some(rescue) => rescue,
         None => match move_chunks(cache, object).await {
             Ok(bytes) => return Ok(bytes),

@@ -79,11 +79,28 @@ impl Maintenance {
     /// Queues an object for repair or evacuation.
     pub fn enqueue(&self, object: &Arc<Object>, damage: Damage) {
         if damage == Damage::Draining {
-            let is_kept = self.objects.retention().worth(object) == Worth::Kept;
-            self.repairs.evacuate(object, Priority::of(object, is_kept));
+            self.repairs.evacuate(object, self.priority(object));
         } else {
             self.repairs.add(object, damage);
         }
+    }
+
+    fn priority(&self, object: &Object) -> Priority {
+        let is_kept = self.objects.retention().worth(object) == Worth::Kept;
+        match (object.has_other_copy(), is_kept) {
+            (false, true) => Priority::Kept,
+            (true, false) => Priority::Copy,
+            _ if !self.would_be_lost(object) => Priority::Readable,
+            (false, false) => Priority::OnlyCopy,
+            (true, true) => Priority::Pinned,
+        }
+    }
+
+    /// Returns whether the chunks on members that stay are too few to read `object`.
+    pub(crate) fn would_be_lost(&self, object: &Object) -> bool {
+        let holders = object.members().into_iter();
+        let members = holders.filter_map(|id| self.nodes.members().get(id?));
+        members.filter(|member| !member.is_draining()).count() < object.code().data()
     }
 
     /// Returns how many rewrites a task without a rate limit may run concurrently.

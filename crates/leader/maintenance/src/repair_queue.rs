@@ -40,27 +40,22 @@ fn backoff(kind: Damage) -> Backoff {
 /// The turn of an object on a draining member, earliest first. It follows from what its loss would cost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Priority {
+    /// It is never evicted, and exists nowhere else.
     Kept,
-    #[default]
+    /// It would be lost, and exists nowhere else.
     OnlyCopy,
-    PinnedCopy,
+    /// It would be lost, and is pinned.
+    Pinned,
+    /// It is one of those two, but the members that stay can serve it.
+    #[default]
+    Readable,
+    /// An origin or the backing store has it too.
     Copy,
 }
 
-impl Priority {
-    pub(crate) fn of(object: &Object, is_kept: bool) -> Self {
-        match (object.has_other_copy(), is_kept) {
-            (false, true) => Self::Kept,
-            (false, false) => Self::OnlyCopy,
-            (true, true) => Self::PinnedCopy,
-            (true, false) => Self::Copy,
-        }
-    }
-}
-
-/// The sort key: whether the object awaits no flush, its priority, the number of further losses tolerated,
-/// whether the object is cold, and the arrival order.
-type QueuePosition = (bool, Priority, usize, bool, u64);
+/// The sort key: whether the object awaits no flush, whether its evacuation has failed, its priority, the number of
+/// further losses tolerated, whether the object is cold, and the arrival order.
+type QueuePosition = (bool, bool, Priority, usize, bool, u64);
 
 /// The objects that await repair or evacuation, most degraded first.
 #[derive(Default)]
@@ -161,6 +156,8 @@ impl QueueState {
         let entry = self.entries.entry(address(object)).or_default();
         let place = (
             !object.is_journaled(),
+            // A few objects that keep failing would otherwise occupy all workers.
+            entry.failed[Damage::Draining as usize].count > 0 && kind == Damage::Draining,
             entry.priority,
             margin,
             !object.reference_bit().is_set(),
@@ -454,14 +451,30 @@ mod tests {
 
     #[test]
     fn evacuation_goes_by_what_a_loss_would_cost() {
-        use Priority::{Copy, Kept, OnlyCopy, PinnedCopy};
+        use Priority::{Copy, Kept, OnlyCopy, Pinned, Readable};
         let queue = RepairQueue::default();
-        let objects = [Copy, PinnedCopy, OnlyCopy, Kept].map(|priority| {
+        let objects = [Copy, Readable, Pinned, OnlyCopy, Kept].map(|priority| {
             let object = fixture::object("key", 2048, (2, 2), None);
             queue.evacuate(&object, priority);
             object
         });
         for object in objects.iter().rev() {
+            assert!(Arc::ptr_eq(&queue.take(Damage::Draining).unwrap(), object));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn failing_evacuation_lets_lower_priorities_pass() {
+        let queue = Arc::new(RepairQueue::default());
+        let [failing, other] = [Priority::Kept, Priority::Copy].map(|priority| {
+            let object = fixture::object("key", 2048, (2, 2), None);
+            queue.evacuate(&object, priority);
+            object
+        });
+        queue.take(Damage::Draining).unwrap();
+        queue.failed(&failing, Damage::Draining, &Error::NoWrite);
+        time::sleep(Duration::from_secs(2)).await;
+        for object in [&other, &failing] {
             assert!(Arc::ptr_eq(&queue.take(Damage::Draining).unwrap(), object));
         }
     }

@@ -1,8 +1,8 @@
 //! Saves what it can of the objects on draining members that get no replacement.
 //!
-//! Such an object is re-encoded for the nodes that remain. That evicts others only if the object would be lost, so
-//! an ordinary drain still waits for a replacement when the cache is full. A preempted member does not wait, because
-//! another pod needs its memory: its chunks are dropped, unless they are irreplaceable.
+//! Such an object is re-encoded for the nodes that remain. That evicts others only if the object would be lost, and
+//! an ordinary drain first waits for most of its notice, because an autoscaler may add a host. An urgent member cannot
+//! wait: its chunks are dropped, unless they are irreplaceable.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -24,6 +24,9 @@ use crate::{
 /// The time that members get to free the old chunks of rewritten objects.
 const FREEING: Duration = Duration::from_millis(20);
 
+/// The multiple of its patience after which an ordinary drain evicts. By default that is 6 minutes of 9.
+const LAST_RESORT: u32 = 6;
+
 /// The situation of an object whose chunks cannot wait for a replacement.
 pub(crate) struct Rescue<'a> {
     cache: &'a Maintenance,
@@ -31,12 +34,16 @@ pub(crate) struct Rescue<'a> {
     class: NodeClass,
     /// The number of nodes of that class that work, or are expected to wake.
     nodes: usize,
+    /// True if a member with a chunk of it cannot wait.
+    is_urgent: bool,
+    /// True if replacements are no longer expected in time.
+    is_overdue: bool,
 }
 
-/// Returns whether another pod waits for the memory of `member`, and no replacement is on its way.
+/// Returns whether `member` must exit soon, and no replacement is on its way.
 fn must_yield(cache: &Maintenance, member: &Member) -> bool {
     member.is_draining()
-        && member.is_preempted()
+        && member.is_urgent()
         && !cache.nodes.availability().awaits_successor(member)
 }
 
@@ -53,21 +60,27 @@ impl<'a> Rescue<'a> {
             .nodes
             .shortage()
             .fewer_for(class, object.code().width());
-        let is_due = leaving.any(|member| must_yield(cache, &member)) || short_for >= patience;
+        let is_urgent = leaving.any(|member| must_yield(cache, &member));
+        let is_due = is_urgent || short_for >= patience;
         (is_due && !fail_point("stranded_values_are_rewritten")).then(|| Self {
             cache,
             object,
             class,
             nodes: cache.nodes.list().viable().remove(&class).unwrap_or(0),
+            is_urgent,
+            is_overdue: short_for >= patience.saturating_mul(LAST_RESORT),
         })
     }
 
-    /// Returns whether too few nodes remain for the object's code, so that moving its chunks cannot succeed.
-    pub(crate) fn is_too_wide(&self) -> bool {
+    /// Returns whether moving the chunks would only wait for nodes that do not start.
+    pub(crate) fn cannot_move(&self) -> bool {
+        // Evacuation has its own rules for a class that shrinks, and for unflushed writes.
         self.nodes < self.object.code().width()
+            && self.class.is_memory()
+            && self.cache.placement.promise(self.object).is_none()
     }
 
-    /// Re-encodes the object, or drops its chunks on preempted members. Returns the number of bytes rewritten.
+    /// Re-encodes the object, or drops its chunks on urgent members. Returns the number of bytes rewritten.
     ///
     /// # Errors
     ///
@@ -78,10 +91,10 @@ impl<'a> Rescue<'a> {
             return Ok(object.stored_size());
         };
         // A locked key or a slow node may let the next attempt succeed.
-        let may_retry = self.nodes > 0 && !matches!(error, Error::OutOfMemory(_));
+        let may_retry = cache.nodes.list().has_ready() && !matches!(error, Error::OutOfMemory(_));
         if self.is_irreplaceable()
             || self.would_be_lost() && may_retry && !object.has_other_copy()
-            || !self.is_preempted()
+            || !self.is_urgent
             || fail_point("preempted_chunks_are_dropped")
         {
             return Err(error);
@@ -109,8 +122,12 @@ impl<'a> Rescue<'a> {
             return Ok(());
         };
         let is_pinned = cache.objects.retention().worth(object) == Worth::Kept;
-        let may_evict = self.would_be_lost() && (is_pinned || !object.has_other_copy())
-            || self.is_irreplaceable() && self.is_preempted();
+        let is_last_chance = self.is_urgent || self.is_overdue || fail_point("drains_evict_last");
+        let may_evict = if self.is_irreplaceable() {
+            self.would_be_lost() || self.is_urgent
+        } else {
+            self.would_be_lost() && is_last_chance && (is_pinned || !object.has_other_copy())
+        };
         if !may_evict {
             return Err(error);
         }
@@ -135,7 +152,9 @@ impl<'a> Rescue<'a> {
             let rewriting = transfers.reencode_in_free_space(&cache.objects, object, self.class);
             let result = self.finish(rewriting.await);
             drop(guard);
-            if !matches!(result, Err(Error::OutOfMemory(_))) || fail_point("rewrites_take_turns") {
+            // Less important objects must not take the notice of an irreplaceable one.
+            let may_wait = !self.is_irreplaceable() && !fail_point("rewrites_take_turns");
+            if !may_wait || !matches!(result, Err(Error::OutOfMemory(_))) {
                 return result;
             }
             drop(running.write().await);
@@ -157,15 +176,8 @@ impl<'a> Rescue<'a> {
         Ok(())
     }
 
-    fn is_preempted(&self) -> bool {
-        let mut members = holders(self.cache, self.object).into_iter().flatten();
-        members.any(|member| must_yield(self.cache, &member))
-    }
-
-    /// Returns whether the chunks on members that stay are too few to read the object.
     fn would_be_lost(&self) -> bool {
-        let members = holders(self.cache, self.object).into_iter().flatten();
-        members.filter(|member| !member.is_draining()).count() < self.object.code().data()
+        self.cache.would_be_lost(self.object)
     }
 
     fn is_irreplaceable(&self) -> bool {

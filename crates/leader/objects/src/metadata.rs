@@ -61,6 +61,7 @@ pub(crate) struct Metadata {
     pub(crate) uploads: Uploads,
     /// The version of the list of pins that the catalog follows.
     pub(crate) applied_pins: Mutex<Option<Version>>,
+    pub(crate) lost_pin_lists: AtomicU64,
     /// The limit on the bytes of the chunks that are never evicted.
     pub(crate) max_kept_footprint: AtomicU64,
     pub(crate) tombstones: Arc<Tombstones>,
@@ -88,6 +89,7 @@ impl Metadata {
             extents: Arc::default(),
             uploads: Uploads::default(),
             applied_pins: Mutex::default(),
+            lost_pin_lists: AtomicU64::new(0),
             max_kept_footprint: AtomicU64::new(u64::MAX),
             tombstones,
             read_leases: ReadLeases::default(),

@@ -129,6 +129,7 @@ impl<'a> ProxyGateway<'a> {
             preloads,
             interval: config.tiers.pin_interval,
             metadata: parking_lot::Mutex::default(),
+            last_list: parking_lot::Mutex::default(),
         })
     }
 

@@ -179,7 +179,7 @@ pub(crate) fn preempt(world: &World, instance: &Instance) {
     let pod = ObservedPod {
         node: name_of(instance.name),
         leaving: true,
-        is_preempted: true,
+        is_urgent: true,
         ..ObservedPod::default()
     };
     let name = format!("pod-{}", instance.id);

@@ -163,6 +163,11 @@ pub const RULES: &[Rule] = &[
         "an unflushed write is re-encoded if it is too wide for the nodes or hosts that stay",
     ),
     rule(
+        "drains_evict_last",
+        Directed::FullPoolLeaves,
+        "an ordinary drain waits for replacements before it evicts one value for another",
+    ),
+    rule(
         "earlier_tombstones",
         Directed::Overwrite,
         "a change also waits until the earlier values of its key are deleted",

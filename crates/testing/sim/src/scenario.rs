@@ -384,7 +384,7 @@ pub enum Directed {
     BacklogPreemption,
     /// Half of the nodes leave for good, and the values just fit on the others.
     HalfLeave,
-    /// Two nodes of a full pool leave, and no replacement can start.
+    /// Some nodes of a full pool leave, and no replacement can start.
     FullPoolLeaves,
     /// Nodes with a backlog are replaced by ones that are too small for it.
     BacklogResize,

@@ -22,7 +22,7 @@ const CREATION_FAILURES: [&str; 3] = [
 /// A problem with a pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct PodProblem {
-    /// `Bad`, or `Doubtful` if the pod has recovered.
+    /// `Bad`, or `Doubtful` if the pod has recovered or waits for spare memory.
     pub(super) level: Level,
     /// A description of the problem.
     pub(super) found: String,
@@ -107,6 +107,13 @@ fn unschedulable(pod: &DynamicObject) -> Option<PodProblem> {
         "its pod cannot be scheduled: {}",
         message(&scheduled["message"])
     );
+    if pod.data["spec"]["priority"].as_i64().unwrap_or(0) < 0 {
+        return Some(PodProblem {
+            level: Level::Doubtful,
+            found,
+            advice: "it runs on spare memory, and starts when other pods leave room",
+        });
+    }
     let advice = "free up capacity or add a host: each node requests its full memory limit";
     Some(PodProblem::bad(found, advice))
 }

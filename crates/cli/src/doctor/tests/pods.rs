@@ -128,6 +128,17 @@ async fn node_pod_problems_are_reported() {
 }
 
 #[tokio::test]
+async fn waiting_for_spare_memory_is_no_failure() {
+    let mut cluster = Cluster::healthy();
+    let refused = json!({ "type": "PodScheduled", "status": "False", "message": "full" });
+    let mut waiting = pod(3, json!({ "phase": "Pending", "conditions": [refused] }));
+    waiting["spec"]["priority"] = json!(-1000);
+    cluster.has(PODS, list([waiting]));
+    let expected = "doubtful node infinicache-node-3: its pod cannot be scheduled: full";
+    assert_eq!(cluster.complaints().await, [expected]);
+}
+
+#[tokio::test]
 async fn starting_or_terminating_pods_are_ignored() {
     let mut cluster = Cluster::healthy();
     let mut going = pod(4, waiting("ImagePullBackOff", "no"));

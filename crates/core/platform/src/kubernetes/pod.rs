@@ -258,6 +258,25 @@ mod tests {
     }
 
     #[test]
+    fn preemption_or_a_short_notice_is_urgent() {
+        for (reason, notice, is_urgent) in [
+            ("EvictionByEvictionAPI", 600, false),
+            ("EvictionByEvictionAPI", 10, true),
+            ("PreemptionByScheduler", 600, true),
+        ] {
+            let object = json!({
+                "metadata": {
+                    "labels": { "serving.knative.dev/service": "node" },
+                    "deletionGracePeriodSeconds": notice,
+                },
+                "status": { "conditions": [{ "type": "DisruptionTarget", "status": "True", "reason": reason }] },
+            });
+            let pod = Pod::read(&serde_json::from_value(object).unwrap()).unwrap();
+            assert_eq!(pod.seen.is_urgent, is_urgent, "{reason} {notice}");
+        }
+    }
+
+    #[test]
     fn malformed_status_counts_as_running() {
         let undated = json!([{ "type": "Ready", "status": "False", "lastTransitionTime": 7 }]);
         for status in [

@@ -2,7 +2,7 @@
 
 use http::Uri;
 use infinicache_wire::{
-    cache_report::{MAX_NODES_ANNOTATION, NODE_LABEL, PREEMPTION_REASONS},
+    cache_report::{MAX_NODES_ANNOTATION, NODE_LABEL, PREEMPTION_REASON},
     class::{CLASS_LABEL, ParseClassError},
 };
 use kube::{ResourceExt, api::DynamicObject};
@@ -15,6 +15,9 @@ pub(super) const SERVICE_LABEL: &str = "serving.knative.dev/service";
 
 /// The pod label for the zone, which the operator or Kubernetes copies from the host.
 const ZONE: &str = "topology.kubernetes.io/zone";
+
+/// The notice below which a pod would be killed while its drain still waits for a replacement.
+const SHORT_NOTICE_SECONDS: i64 = 60;
 
 /// The reason that a Service cannot be used as a node.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -96,6 +99,8 @@ pub(super) fn read_pod(object: &DynamicObject) -> Option<ObservedPod> {
     }
     let label = |name| object.labels().get(name).cloned();
     let host = object.data.pointer("/spec/nodeName");
+    let disruption = true_condition(object, "DisruptionTarget");
+    let notice = object.metadata.deletion_grace_period_seconds;
     Some(ObservedPod {
         node: label(SERVICE_LABEL).or_else(|| label(NODE_LABEL))?,
         site: Site {
@@ -103,10 +108,7 @@ pub(super) fn read_pod(object: &DynamicObject) -> Option<ObservedPod> {
             zone: label(ZONE).unwrap_or_default(),
         },
         leaving: is_terminating(object),
-        is_preempted: true_condition(object, "DisruptionTarget").is_some_and(|it| {
-            PREEMPTION_REASONS
-                .iter()
-                .any(|reason| it["reason"] == *reason)
-        }),
+        is_urgent: disruption.is_some_and(|it| it["reason"] == PREEMPTION_REASON)
+            || notice.is_some_and(|seconds| seconds < SHORT_NOTICE_SECONDS),
     })
 }

@@ -180,6 +180,12 @@ impl NodeList {
         self.count(NodeEntryState::is_viable)
     }
 
+    /// Returns whether any node runs, or can start as far as the platform knows.
+    pub fn has_ready(&self) -> bool {
+        let is_ready = |state: &NodeEntryState| state.listed && state.ready || state.is_viable();
+        self.count(is_ready).values().any(|count| *count > 0)
+    }
+
     /// Returns the number of nodes per class in the pool.
     pub fn classes(&self) -> BTreeMap<NodeClass, usize> {
         self.count(|state| state.listed)

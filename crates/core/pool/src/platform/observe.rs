@@ -76,7 +76,7 @@ impl PlatformObserver {
             return;
         };
         member.update_site(&pod.site);
-        member.set_preempted(pod.is_preempted);
+        member.set_urgent(pod.is_urgent);
         // A member that was lost and has reconnected is current again, so its lifecycle must be
         // marked as draining again.
         let stays = || {

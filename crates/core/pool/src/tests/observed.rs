@@ -99,7 +99,7 @@ impl Pool {
 
 fn pod(node: &str, leaving: bool) -> ObservedPod {
     ObservedPod {
-        is_preempted: false,
+        is_urgent: false,
         node: node.into(),
         site: Site {
             host: "host-1".into(),

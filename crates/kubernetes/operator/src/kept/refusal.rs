@@ -73,7 +73,7 @@ fn unfit_for_preemption(desired: &Desired<'_>, observed: &Observed) -> Option<St
         return None;
     } else if report.has_backlog() {
         "unflushed writes. Wait for the flush, or remove writeBack in an edit of its own"
-    } else if kept.reserved_bytes > 0 && kept.used_bytes > kept.pinned_bytes {
+    } else if kept.never_evicted_bytes > 0 {
         "values with evict: never. Delete them, or set evict: auto in an edit of its own"
     } else {
         return None;

@@ -102,16 +102,20 @@ pub(super) fn replace(
     (steps, unfinished)
 }
 
-/// Returns whether working nodes must wait for the proxies before they are updated.
+/// Returns whether working nodes must wait for the proxies or for repair before they are updated.
 fn must_wait(
     desired: &Desired<'_>,
     observed: &Observed,
     nodes: &[&ObservedNode<'_>],
     are_proxies_changing: bool,
 ) -> bool {
-    if observed.leader().is_some() {
+    if let Some(report) = observed.leader() {
+        // A short notice does not suffice for a handover, so each batch must be repaired before the next.
+        let awaits_repair = desired.cache.spec.nodes.preemptible == Some(true)
+            && report.degraded_objects > 0
+            && !observed.has_blocked_pods();
         // The new node template may be what frees resources for the proxies.
-        return are_proxies_changing && !are_proxies_blocked(desired, observed);
+        return awaits_repair || are_proxies_changing && !are_proxies_blocked(desired, observed);
     }
     // Proxies cannot start serving if no node works.
     if is_unused(desired, observed) || !nodes.iter().any(|node| node.is_settled()) {

@@ -90,7 +90,11 @@ fn problems(view: &View<'_>) -> Vec<Problem> {
         );
     }
     for pod in observed.pods.iter().filter(|pod| !pod.terminating) {
-        if let Some(problem) = pod_problem(view, pod).filter(|_| !pod.awaits_spare_memory()) {
+        // The second pod of an update holds it up until someone makes room.
+        let mut siblings = observed.pods.iter().filter(|other| other.node == pod.node);
+        let is_expected =
+            pod.awaits_spare_memory() && !siblings.any(|other| other.running && !other.terminating);
+        if let Some(problem) = pod_problem(view, pod).filter(|_| !is_expected) {
             add(problem.reason, problem.message);
         }
     }

@@ -59,13 +59,7 @@ async fn waiting_for_spare_memory_needs_no_person() {
         world.api.state().store.memory = Some(8 << 30);
         world.write("media", plain(json!({ "nodes": { "memory": "100Gi" } })));
         world.run("media", 10, 1).await;
-        // The API server copies the priority from the pod's class.
-        for name in world.pods("node") {
-            world.edit(Kind::POD, &name, |pod| {
-                pod["spec"]["priority"] = json!(priority);
-            });
-        }
-        world.reconcile("media").await.unwrap();
+        set_priority(&world, priority).await;
         assert_eq!(world.condition("media", "Stalled").is_some(), is_stalled);
         let preempted = world.condition("media", "NodesPreempted");
         assert_eq!(
@@ -73,4 +67,36 @@ async fn waiting_for_spare_memory_needs_no_person() {
             !is_stalled
         );
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn update_waits_for_repair_and_stalls_without_room() {
+    let spec = |cpu| plain(json!({ "nodes": { "preemptible": true, "cpu": cpu } }));
+    let world = serving(spec("1"), 3).await;
+    world.fill("media", 100);
+    let before = world.pods("node");
+    world.report("media", json!({ "degraded_objects": 1 }));
+    world.write("media", spec("2"));
+    world.run("media", 10, 1).await;
+    assert_eq!(world.pods("node"), before);
+
+    world.api.state().store.memory = Some(0);
+    world.report("media", json!({ "degraded_objects": 0 }));
+    world.run("media", 10, 1).await;
+    assert_eq!(world.pods("node").len(), 4);
+    set_priority(&world, -1000).await;
+    assert_eq!(
+        world.condition("media", "Stalled").unwrap()[1],
+        "Unschedulable"
+    );
+}
+
+/// Does the part of the API server, which copies each pod's priority from its class.
+async fn set_priority(world: &World, priority: i32) {
+    for name in world.pods("node") {
+        world.edit(Kind::POD, &name, |pod| {
+            pod["spec"]["priority"] = json!(priority);
+        });
+    }
+    world.reconcile("media").await.unwrap();
 }

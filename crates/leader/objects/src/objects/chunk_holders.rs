@@ -1,9 +1,14 @@
 //! Tracks which member holds each chunk as members drain, are lost or get rebuilt chunks.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use infinicache_engine::{Holders, NodeLink};
 use infinicache_host::{fail_point, stall_point};
+use infinicache_keys::role::Role;
 use infinicache_membership::label;
 use infinicache_pool::{Member, Members, Membership};
 use infinicache_wire::{MemberId, NodeClass, Reply, Request, inventory::Expiry};
@@ -170,6 +175,9 @@ impl ChunkHolders {
     pub(crate) fn drop_if_lost(&self, object: &Arc<Object>) {
         if object.chunks_left() >= object.code().data() {
             return;
+        }
+        if object.role() == Role::PinList && !object.is_dead() {
+            self.metadata.lost_pin_lists.fetch_add(1, Relaxed);
         }
         if object.residence.is_backed_up() {
             // If its key is locked, the next round of parking does this.

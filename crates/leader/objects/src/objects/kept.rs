@@ -136,6 +136,11 @@ impl Room {
         self.metadata.has_unread_pins()
     }
 
+    /// Returns how often the list of pins has been lost with its nodes.
+    pub fn lost_pin_lists(&self) -> u64 {
+        self.metadata.lost_pin_lists.load(Relaxed)
+    }
+
     /// Returns whether the catalog follows the current list of pins.
     pub fn has_applied_pins(&self) -> bool {
         *self.metadata.applied_pins.lock() == self.pins_version()
@@ -154,7 +159,10 @@ impl Room {
         let limit = limit + limit / 100 * FREE_OVERHEAD_PERCENT;
         metadata.max_kept_footprint.store(limit, Relaxed);
         let usage = metadata.catalog.kept();
+        let retention = metadata.catalog.retention();
+        let tallies = retention.never.iter().map(|it| metadata.catalog.tally(it));
         KeptReport {
+            never_evicted_bytes: tallies.map(|tally| tally.bytes).sum(),
             room_bytes: room,
             reserved_bytes: metadata.policies.reserved_bytes(),
             used_bytes: without_parity(usage.footprint, code),

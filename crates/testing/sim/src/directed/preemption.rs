@@ -49,8 +49,14 @@ pub(super) async fn half(world: Arc<World>) -> Outcome {
 pub(super) async fn full(world: Arc<World>) -> Outcome {
     let keys = 0..29;
     fill(&world, keys.clone()).await?;
-    let is_preempted = chance(70);
-    let leaving = stop(&world, "a", is_preempted);
+    let is_preempted = chance(50);
+    // Without four nodes, the values could be saved only by evicting others.
+    let hosts = if is_preempted || chance(30) {
+        "a"
+    } else {
+        "ab"
+    };
+    let leaving = stop(&world, hosts, is_preempted);
     if !is_preempted {
         pause(2 * PATIENCE_MILLIS, 3 * PATIENCE_MILLIS).await;
         if !leaving.iter().all(|node| node.process.is_alive()) {

@@ -380,7 +380,6 @@ impl Content {
             .objects
             .iter()
             .map(|it| it.holders.iter().flatten().count().saturating_sub(it.data));
-        let pinned = self.bytes(|promise| promise == Promise::Pinned);
         let never_evicted = self.bytes(|promise| matches!(promise, Promise::NeverEvicted(_)));
         let template = self.templates.get(&self.leader).unwrap_or(&Value::Null);
         let report = json!({
@@ -388,11 +387,7 @@ impl Content {
             "wanted_nodes": self.wanted_nodes,
             "write_back": Vec::from_iter(backlogs),
             "collections": collections,
-            "kept": {
-                "reserved_bytes": u64::from(never_evicted > 0) << 28,
-                "used_bytes": never_evicted + pinned,
-                "pinned_bytes": pinned,
-            },
+            "kept": { "never_evicted_bytes": never_evicted },
             "kept_size": {
                 "bytes": self.bytes(|_| true),
                 "chunk_bytes": chunk_bytes.sum::<u64>(),
