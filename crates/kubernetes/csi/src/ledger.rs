@@ -97,7 +97,7 @@ impl Entry {
     }
 }
 
-/// What a file system has free beyond its reserve. A number is negative once the reserve has been touched.
+/// The free space of a file system beyond its reserve. A number is negative once the reserve has been touched.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Room {
     pub(crate) bytes: i128,

@@ -92,7 +92,7 @@ pub(crate) struct WorldState {
     pub(crate) made_runs: u32,
     /// The hosts on which no node can start.
     pub(crate) dead_hosts: BTreeSet<char>,
-    /// What the proxies see of pods, which is only those that have been preempted.
+    /// The observation that proxies get. It lists only the pods that have been preempted.
     pub(crate) observation: watch::Sender<Observation>,
     /// The capacity of the nodes that start from now on, unless it is that of the swarm.
     pub(crate) new_node_memory: Option<u64>,
