@@ -320,7 +320,7 @@ pub const RULES: &[Rule] = &[
     rule(
         "irreplaceable_chunks_stay",
         Directed::BacklogPreemption,
-        "a preempted node keeps unflushed writes for its whole notice",
+        "unflushed writes are saved at any cost, and are never given up",
     ),
     rule(
         "journal_is_kept",

@@ -380,7 +380,7 @@ pub enum Directed {
     BacklogGrowth,
     /// The nodes of one host drain under a backlog, and then another host dies.
     BacklogDrain,
-    /// All nodes are preempted under a backlog, and their replacements start late.
+    /// All or most nodes leave under a backlog, and their replacements start late.
     BacklogPreemption,
     /// Half of the nodes leave for good, and the values just fit on the others.
     HalfLeave,

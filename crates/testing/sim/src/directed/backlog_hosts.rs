@@ -52,6 +52,10 @@ pub(super) fn swarm(directed: Directed) -> Swarm {
             ..on("abcabcabc")
         },
         Directed::BacklogLoss => on("abcabc"),
+        Directed::BacklogPreemption => Swarm {
+            drain: "60s",
+            ..on("abcabc")
+        },
         // Without one host, the first has too few nodes for 4+2, and the second too few hosts.
         _ => on(one_of(&["abcabc", "abcabcab"])),
     }
@@ -106,16 +110,26 @@ pub(super) async fn drain(world: Arc<World>) -> Outcome {
     end_without(&world, 'a').await
 }
 
-/// Preempted nodes must keep a backlog that has nowhere to go, until their replacements take it.
+/// Preempted nodes must keep a backlog that has nowhere to go, until their replacements take it. If two nodes
+/// remain, it must go there with less parity before the notice ends.
 pub(super) async fn preemption(world: Arc<World>) -> Outcome {
     start(&world).await?;
-    let leaving = instances(&world);
-    leaving.iter().for_each(|node| preempt(&world, node));
-    pause(5_000, 6_000).await;
-    for node in &leaving {
-        start_node(&world, node.name);
+    let mut leaving = instances(&world);
+    if chance(50) {
+        leaving.iter().for_each(|node| preempt(&world, node));
+        pause(5_000, 6_000).await;
+        for node in &leaving {
+            start_node(&world, node.name);
+        }
+    } else {
+        world.state().dead_hosts.extend(['b', 'c']);
+        leaving.retain(|node| world.swarm.host(node.name) != Some('a'));
+        leaving.iter().for_each(|node| node.term.cancel());
+        pause(61_000, 62_000).await;
+        world.state().dead_hosts.clear();
     }
     pause(DRAIN_MILLIS, DRAIN_MILLIS + 1).await;
+    until_backlog(&world, |backlog| backlog.endangered_objects == 0).await?;
     end_without(&world, 'a').await
 }
 
