@@ -91,7 +91,7 @@ spec:
       type: RuntimeDefault
   containers:
     - name: doctor
-      image: dev.local/infinicache:0.5.0
+      image: dev.local/infinicache:0.6.0
       imagePullPolicy: IfNotPresent
       args: [doctor]
       env:

@@ -1,6 +1,6 @@
 # The CLI, including `up`, which runs a complete cache in one container.
 #
-#     docker build -f docker/cli.Dockerfile -t dev.local/infinicache:0.5.0 .
+#     docker build -f docker/cli.Dockerfile -t dev.local/infinicache:0.6.0 .
 #
 # Both base images must have the same C library. The builder needs make, for jemalloc. Pin them by
 # digest for a reproducible build.
@@ -17,7 +17,7 @@ RUN --mount=type=cache,id=infinicache-registry,target=/usr/local/cargo/registry,
     sh docker/build infinicache --package infinicache --features kubernetes,otlp
 
 FROM ${RUNTIME_IMAGE}
-ARG VERSION=0.5.0
+ARG VERSION=0.6.0
 ARG REVISION=unknown
 LABEL org.opencontainers.image.title="infinicache" \
     org.opencontainers.image.description="The command line of infinicache" \

@@ -1,6 +1,6 @@
 # The CSI plug-in: gives pods models as volumes. Its DaemonSet runs it as root, in order to mount.
 #
-#     docker build -f docker/csi.Dockerfile -t dev.local/infinicache-csi:0.5.0 .
+#     docker build -f docker/csi.Dockerfile -t dev.local/infinicache-csi:0.6.0 .
 #
 # Both base images must have the same C library. Pin them by digest for a reproducible build.
 ARG RUST_IMAGE=docker.io/library/rust:1.95-bookworm
@@ -14,7 +14,7 @@ RUN --mount=type=cache,id=infinicache-registry,target=/usr/local/cargo/registry,
     sh docker/build infinicache-csi --package infinicache-csi
 
 FROM ${RUNTIME_IMAGE}
-ARG VERSION=0.5.0
+ARG VERSION=0.6.0
 ARG REVISION=unknown
 LABEL org.opencontainers.image.title="infinicache-csi" \
     org.opencontainers.image.description="CSI node plug-in of infinicache" \

@@ -1,6 +1,6 @@
 # The node: stores chunks. The image contains no proxy code.
 #
-#     docker build -f docker/node.Dockerfile -t dev.local/infinicache-node:0.5.0 .
+#     docker build -f docker/node.Dockerfile -t dev.local/infinicache-node:0.6.0 .
 #
 # Both base images must have the same C library. The builder needs make, for jemalloc. Pin them by
 # digest for a reproducible build.
@@ -17,7 +17,7 @@ RUN --mount=type=cache,id=infinicache-registry,target=/usr/local/cargo/registry,
     sh docker/build infinicache-node --package infinicache-node
 
 FROM ${RUNTIME_IMAGE}
-ARG VERSION=0.5.0
+ARG VERSION=0.6.0
 ARG REVISION=unknown
 LABEL org.opencontainers.image.title="infinicache-node" \
     org.opencontainers.image.description="A cache node of infinicache" \

@@ -1,6 +1,6 @@
 # The operator: reconciles the Cache resources of a cluster.
 #
-#     docker build -f docker/operator.Dockerfile -t dev.local/infinicache-operator:0.5.0 .
+#     docker build -f docker/operator.Dockerfile -t dev.local/infinicache-operator:0.6.0 .
 #
 # Both base images must have the same C library. The builder needs make, for jemalloc. Pin them by
 # digest for a reproducible build.
@@ -17,7 +17,7 @@ RUN --mount=type=cache,id=infinicache-registry,target=/usr/local/cargo/registry,
     sh docker/build infinicache-operator --package infinicache-operator
 
 FROM ${RUNTIME_IMAGE}
-ARG VERSION=0.5.0
+ARG VERSION=0.6.0
 ARG REVISION=unknown
 LABEL org.opencontainers.image.title="infinicache-operator" \
     org.opencontainers.image.description="Kubernetes operator of infinicache" \

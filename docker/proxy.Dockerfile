@@ -1,6 +1,6 @@
 # The proxy: serves Redis clients and manages the nodes.
 #
-#     docker build -f docker/proxy.Dockerfile -t dev.local/infinicache-proxy:0.5.0 .
+#     docker build -f docker/proxy.Dockerfile -t dev.local/infinicache-proxy:0.6.0 .
 #
 # Both base images must have the same C library. The builder needs make, for jemalloc. Pin them by
 # digest for a reproducible build.
@@ -17,7 +17,7 @@ RUN --mount=type=cache,id=infinicache-registry,target=/usr/local/cargo/registry,
     sh docker/build infinicache-proxy --package infinicache-proxy
 
 FROM ${RUNTIME_IMAGE}
-ARG VERSION=0.5.0
+ARG VERSION=0.6.0
 ARG REVISION=unknown
 LABEL org.opencontainers.image.title="infinicache-proxy" \
     org.opencontainers.image.description="Redis server, pool and metadata of infinicache" \

@@ -61,7 +61,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: proxy
-          image: dev.local/infinicache-proxy:0.5.0
+          image: dev.local/infinicache-proxy:0.6.0
           imagePullPolicy: IfNotPresent
           args:
             - --discover=kubernetes

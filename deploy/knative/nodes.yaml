@@ -33,7 +33,7 @@ spec:
       enableServiceLinks: false
       automountServiceAccountToken: false
       containers:
-      - image: dev.local/infinicache-node:0.5.0
+      - image: dev.local/infinicache-node:0.6.0
         imagePullPolicy: IfNotPresent
         ports:
         - containerPort: 8080
@@ -124,7 +124,7 @@ spec:
       enableServiceLinks: false
       automountServiceAccountToken: false
       containers:
-      - image: dev.local/infinicache-node:0.5.0
+      - image: dev.local/infinicache-node:0.6.0
         imagePullPolicy: IfNotPresent
         ports:
         - containerPort: 8080
@@ -215,7 +215,7 @@ spec:
       enableServiceLinks: false
       automountServiceAccountToken: false
       containers:
-      - image: dev.local/infinicache-node:0.5.0
+      - image: dev.local/infinicache-node:0.6.0
         imagePullPolicy: IfNotPresent
         ports:
         - containerPort: 8080
@@ -306,7 +306,7 @@ spec:
       enableServiceLinks: false
       automountServiceAccountToken: false
       containers:
-      - image: dev.local/infinicache-node:0.5.0
+      - image: dev.local/infinicache-node:0.6.0
         imagePullPolicy: IfNotPresent
         ports:
         - containerPort: 8080
@@ -397,7 +397,7 @@ spec:
       enableServiceLinks: false
       automountServiceAccountToken: false
       containers:
-      - image: dev.local/infinicache-node:0.5.0
+      - image: dev.local/infinicache-node:0.6.0
         imagePullPolicy: IfNotPresent
         ports:
         - containerPort: 8080
@@ -488,7 +488,7 @@ spec:
       enableServiceLinks: false
       automountServiceAccountToken: false
       containers:
-      - image: dev.local/infinicache-node:0.5.0
+      - image: dev.local/infinicache-node:0.6.0
         imagePullPolicy: IfNotPresent
         ports:
         - containerPort: 8080
@@ -579,7 +579,7 @@ spec:
       enableServiceLinks: false
       automountServiceAccountToken: false
       containers:
-      - image: dev.local/infinicache-node:0.5.0
+      - image: dev.local/infinicache-node:0.6.0
         imagePullPolicy: IfNotPresent
         ports:
         - containerPort: 8080
@@ -670,7 +670,7 @@ spec:
       enableServiceLinks: false
       automountServiceAccountToken: false
       containers:
-      - image: dev.local/infinicache-node:0.5.0
+      - image: dev.local/infinicache-node:0.6.0
         imagePullPolicy: IfNotPresent
         ports:
         - containerPort: 8080
@@ -761,7 +761,7 @@ spec:
       enableServiceLinks: false
       automountServiceAccountToken: false
       containers:
-      - image: dev.local/infinicache-node:0.5.0
+      - image: dev.local/infinicache-node:0.6.0
         imagePullPolicy: IfNotPresent
         ports:
         - containerPort: 8080
@@ -852,7 +852,7 @@ spec:
       enableServiceLinks: false
       automountServiceAccountToken: false
       containers:
-      - image: dev.local/infinicache-node:0.5.0
+      - image: dev.local/infinicache-node:0.6.0
         imagePullPolicy: IfNotPresent
         ports:
         - containerPort: 8080
@@ -943,7 +943,7 @@ spec:
       enableServiceLinks: false
       automountServiceAccountToken: false
       containers:
-      - image: dev.local/infinicache-node:0.5.0
+      - image: dev.local/infinicache-node:0.6.0
         imagePullPolicy: IfNotPresent
         ports:
         - containerPort: 8080
@@ -1034,7 +1034,7 @@ spec:
       enableServiceLinks: false
       automountServiceAccountToken: false
       containers:
-      - image: dev.local/infinicache-node:0.5.0
+      - image: dev.local/infinicache-node:0.6.0
         imagePullPolicy: IfNotPresent
         ports:
         - containerPort: 8080
@@ -1125,7 +1125,7 @@ spec:
       enableServiceLinks: false
       automountServiceAccountToken: false
       containers:
-      - image: dev.local/infinicache-node:0.5.0
+      - image: dev.local/infinicache-node:0.6.0
         imagePullPolicy: IfNotPresent
         ports:
         - containerPort: 8080
@@ -1216,7 +1216,7 @@ spec:
       enableServiceLinks: false
       automountServiceAccountToken: false
       containers:
-      - image: dev.local/infinicache-node:0.5.0
+      - image: dev.local/infinicache-node:0.6.0
         imagePullPolicy: IfNotPresent
         ports:
         - containerPort: 8080

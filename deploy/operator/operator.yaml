@@ -318,9 +318,9 @@ spec:
             fieldRef:
               fieldPath: metadata.name
         - name: INFINICACHE_PROXY_IMAGE
-          value: dev.local/infinicache-proxy:0.5.0
+          value: dev.local/infinicache-proxy:0.6.0
         - name: INFINICACHE_NODE_IMAGE
-          value: dev.local/infinicache-node:0.5.0
+          value: dev.local/infinicache-node:0.6.0
         - name: INFINICACHE_KNATIVE_NAMESPACE
           value: knative-serving
         - name: INFINICACHE_MONITORING_NAMESPACE
@@ -329,7 +329,7 @@ spec:
           value: info,kube_client=off
         - name: INFINICACHE_LOG_FORMAT
           value: json
-        image: dev.local/infinicache-operator:0.5.0
+        image: dev.local/infinicache-operator:0.6.0
         imagePullPolicy: IfNotPresent
         livenessProbe:
           httpGet:
@@ -686,9 +686,9 @@ spec:
             fieldRef:
               fieldPath: metadata.name
         - name: INFINICACHE_PROXY_IMAGE
-          value: dev.local/infinicache-proxy:0.5.0
+          value: dev.local/infinicache-proxy:0.6.0
         - name: INFINICACHE_NODE_IMAGE
-          value: dev.local/infinicache-node:0.5.0
+          value: dev.local/infinicache-node:0.6.0
         - name: INFINICACHE_KNATIVE_NAMESPACE
           value: knative-serving
         - name: INFINICACHE_MONITORING_NAMESPACE
@@ -697,7 +697,7 @@ spec:
           value: info,kube_client=off
         - name: INFINICACHE_LOG_FORMAT
           value: json
-        image: dev.local/infinicache-operator:0.5.0
+        image: dev.local/infinicache-operator:0.6.0
         imagePullPolicy: IfNotPresent
         livenessProbe:
           httpGet:

@@ -127,6 +127,12 @@ mod upgrade {
     }
 
     #[test]
+    #[ignore = "needs INFINICACHE_0_4_0_BINARY"]
+    fn from_before_claim_records() {
+        run("test_upgrades.BeforeClaimRecords");
+    }
+
+    #[test]
     #[ignore = "needs INFINICACHE_LATEST_BINARY"]
     fn from_the_latest_release() {
         run("test_upgrades.LatestRelease");

@@ -12,15 +12,16 @@ from typing import Any
 from unittest import mock
 
 import api
+import ports
 import pytest
 import safetensors.torch as reference
 import torch
 from harness import MIB, RELEASE_TO_RECORD, ROOT, TIMEOUT, Cache, Minio, closed_port
 
-from infinicache import Client, fetch_directory
+from infinicache import Client, fetch_directory, vllm
 from infinicache.checkpoint import Reader, Run, Writer
 from infinicache.fsspec import FileSystem
-from infinicache.safetensors import iterate, load, load_into, save
+from infinicache.safetensors import follow, iterate, load, load_into, save
 
 RELEASES = ROOT / "crates/cli/tests/compat"
 
@@ -116,6 +117,10 @@ def exceptions(cache: Cache, origin: Minio, path: str, folder: Path) -> Iterator
         "directory-unreachable-mirror": lambda: fetch_directory("hf://acme/model", client=no_mirror),
         "directory-name-clash": lambda: fetch_directory(f"{path}/clash"),
         "directory-has-other-files": lambda: fetch_directory(f"{path}/two", folder),
+        "directory-empty-path": lambda: fetch_directory(f"{path}/two", ""),
+        "follow-without-step": lambda: next(follow(path, timeout=0)),
+        "follow-missing-bucket": lambda: next(follow("absent/run", timeout=0)),
+        "follow-missing-grant": lambda: next(follow("ckpt/run", timeout=0, client=reader)),
     }
     for name, call in failures.items():
         try:
@@ -155,6 +160,17 @@ def hub_variables(cache: Cache, folder: Path) -> list[str]:
     return [f"variable {name}" for name in sorted(names) if name.startswith(prefixes)]
 
 
+def follow_variables(path: str) -> Iterator[str]:
+    """Yields the variable from which vLLM's middleware takes its run."""
+    state = mock.Mock()
+    state.args.api_server_count = 1
+    state.vllm_config.load_config.load_format = vllm.LOAD_FORMAT
+    state.vllm_config.model_config.enable_sleep_mode = False
+    with mock.patch.dict(os.environ, INFINICACHE_FOLLOW=path):
+        if vllm._checked_path(state) == path:
+            yield "variable INFINICACHE_FOLLOW"
+
+
 def commands(path: str) -> Iterator[str]:
     """Yields each command line that succeeds."""
     model = f"{path}/checked"
@@ -168,6 +184,7 @@ def test_released_api_still_works(cache: Cache, origin: Minio, path: str, tmp_pa
     current = [
         *api.describe(),
         *hub_variables(cache, tmp_path),
+        *follow_variables(path),
         *commands(path),
         *instance_fields(path),
         *exceptions(cache, origin, path, tmp_path),
@@ -178,6 +195,22 @@ def test_released_api_still_works(cache: Cache, origin: Minio, path: str, tmp_pa
     assert records
     for record in records:
         assert [line for line in record.read_text().splitlines() if not api.still_holds(line, current)] == [], record
+
+
+def test_released_steps_are_followed(cache: Cache, client: Client, path: str) -> None:
+    """Trainers and replicas are upgraded separately, so each must understand the other's `.published`."""
+    save(f"{path}/7", {"a": torch.ones(4)}, keep=1)
+    current = bytes(client.get(f"{path}/.published"))
+    # Released replicas take the step from before the first space.
+    assert current.startswith(b"7 ")
+    if RELEASE_TO_RECORD:
+        (RELEASES / RELEASE_TO_RECORD / "published.txt").write_bytes(current)
+    records = sorted(RELEASES.glob("*/published.txt"))
+    assert records
+    for record in records:
+        client.put(f"{path}/.published", record.read_bytes())
+        assert next(follow(path, timeout=0))[0] == 7, record
+        assert ports.command("wait", path, INFINICACHE_SERVERS=cache.url) == "7\n", record
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ directories:
 
     bucket/          the objects of the bucket `models`
     responses.json   the cache's listings of both sources, by the path of the request
-    directories/     what `infinicache get` has fetched from the hub and from the bucket
+    directories/     what `infinicache get` has fetched from the hub, from the bucket, and from both
     requests.json    the kubelet's request for each volume, and whether the volume still exists
     store/           the plug-in's --store-dir
     metrics.json     the bytes that the plug-in counts in that store
@@ -92,6 +92,11 @@ class Record(Case):
     def fetch_directories(self):
         self.command("get", "hf://acme/tiny", self.output / "directories/hub")
         self.command("get", "--recursive", "s3://models", self.output / "directories/bucket")
+        # With two sources, the record has the format 2.
+        both = self.output / "directories/both"
+        self.command("get", "hf://acme/tiny", both)
+        self.command("get", "--recursive", "s3://models", both)
+        self.assertEqual(json.loads((both / ".infinicache.json").read_text())["format"], 2)
 
     def publish_volumes(self):
         """Uses every attribute, and every entry of a Secret."""

@@ -115,7 +115,13 @@ class BeforePageAttributes(BeforeWorkers):
         self.assertIn("hf://acme/model", self.command("cached"))
 
 
-class LatestRelease(BeforePageAttributes):
-    """INFINICACHE_LATEST_BINARY names a build of 0.4.0, which must pass the same tests."""
+class BeforeClaimRecords(BeforePageAttributes):
+    """INFINICACHE_0_4_0_BINARY names a build of 0.4.0, which must pass the same tests."""
+
+    variable = "INFINICACHE_0_4_0_BINARY"
+
+
+class LatestRelease(BeforeClaimRecords):
+    """INFINICACHE_LATEST_BINARY names a build of 0.5.0, which must pass the same tests."""
 
     variable = "INFINICACHE_LATEST_BINARY"

@@ -10,7 +10,7 @@ use std::{
     fs,
     future::pending,
     net::{Ipv4Addr, SocketAddr},
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use clap::Parser;
@@ -19,7 +19,7 @@ use infinicache_client::{BucketOptions, ObjectOptions, directory::DirectoryOptio
 use infinicache_csi::PluginOptions;
 use tempfile::TempDir;
 
-use self::archive::{ARCHIVE, Archive, files_in};
+use self::archive::{ARCHIVE, Archive, DiskFile, files_in};
 use crate::{
     harness::{Cache, PROGRAM, poll, request, within_deadline},
     processes::ports,
@@ -51,21 +51,41 @@ pub(crate) async fn start_plugin(kubelet: &Path, store: &Path) -> SocketAddr {
     }
 }
 
+/// Returns each released directory that has the files of `source`, with its release and its archive.
+fn directories_of(source: &str) -> Vec<(Release, Archive, PathBuf)> {
+    let mut directories = Vec::new();
+    for release in Release::with(ARCHIVE) {
+        // Release 0.4.0 could not fetch two sources into one directory.
+        let both = (release.name != "0.4.0").then_some("both");
+        for name in [source].into_iter().chain(both) {
+            let archive = Archive::unpack(&release.path(ARCHIVE));
+            let directory = archive.path("directories").join(name);
+            directories.push((release, archive, directory));
+        }
+    }
+    directories
+}
+
+/// Returns the files of a fetched directory without its record, which follows the source and the patterns of a fetch.
+fn fetched_files(directory: &Path) -> BTreeMap<String, DiskFile> {
+    let mut files = files_in(directory);
+    files.remove(RECORD).expect("the directory has a record");
+    files
+}
+
 #[tokio::test]
 async fn released_directories_of_a_hub_are_current() {
-    for release in Release::with(ARCHIVE) {
-        let archive = Archive::unpack(&release.path(ARCHIVE));
-        let directory = archive.path("directories/hub");
+    for (release, archive, directory) in directories_of("hub") {
         let url = archive.serve_listings().await;
         let options = BucketOptions::default().access_key(KEY_ID, SECRET);
         let client = options.mirror_url(&url).build([&url]).unwrap();
         let fetch = async |options| {
             let fetching = client.fetch_directory("hf://acme/tiny", &directory, options);
             within_deadline("the directory", fetching).await.unwrap();
-            files_in(&directory)
+            fetched_files(&directory)
         };
 
-        let expected = files_in(&directory);
+        let expected = fetched_files(&directory);
         let current = fetch(DirectoryOptions::default()).await;
         assert_eq!(current, expected, "{}", release.name);
 
@@ -78,9 +98,7 @@ async fn released_directories_of_a_hub_are_current() {
 
 #[tokio::test]
 async fn released_directories_of_a_bucket_are_current_and_can_be_updated() {
-    for release in Release::with(ARCHIVE) {
-        let archive = Archive::unpack(&release.path(ARCHIVE));
-        let directory = archive.path("directories/bucket");
+    for (release, archive, directory) in directories_of("bucket") {
         let keys = archive.path("keys");
         fs::write(&keys, format!("{KEY_ID} {SECRET} *:write\n")).unwrap();
         let [s3] = ports();
@@ -102,13 +120,13 @@ async fn released_directories_of_a_bucket_are_current_and_can_be_updated() {
             let options = DirectoryOptions::default();
             let fetching = client.fetch_directory("s3://models", &directory, options);
             within_deadline("the directory", fetching).await.unwrap();
-            files_in(&directory)
+            fetched_files(&directory)
         };
         for (key, file) in files_in(&archive.path("bucket")) {
             put(&key, file.content).await;
         }
 
-        let mut expected = files_in(&directory);
+        let mut expected = fetched_files(&directory);
         assert_eq!(fetch().await, expected, "{}", release.name);
 
         // An update replaces only the files that it knows to be fetched.
@@ -116,10 +134,8 @@ async fn released_directories_of_a_bucket_are_current_and_can_be_updated() {
         put(changed, b"changed".into()).await;
         let mut updated = fetch().await;
         assert_eq!(updated[changed].content, b"changed", "{}", release.name);
-        for name in [changed, RECORD] {
-            updated.remove(name).unwrap();
-            expected.remove(name).unwrap();
-        }
+        updated.remove(changed).unwrap();
+        expected.remove(changed).unwrap();
         assert_eq!(updated, expected, "{}", release.name);
         cache.stop().await;
     }

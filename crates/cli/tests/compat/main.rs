@@ -28,6 +28,8 @@ mod client_api_0_2_0;
 mod client_api_0_3_0;
 #[path = "0.4.0/client_api.rs"]
 mod client_api_0_4_0;
+#[path = "0.5.0/client_api.rs"]
+mod client_api_0_5_0;
 #[path = "523de487/client_api.rs"]
 mod client_api_523de487;
 #[path = "ef2c92a/client_api.rs"]

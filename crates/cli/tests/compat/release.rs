@@ -32,6 +32,10 @@ const VERSIONS: &[Release] = &[
         name: "0.4.0",
         version: "0.4.0",
     },
+    Release {
+        name: "0.5.0",
+        version: "0.5.0",
+    },
 ];
 
 /// The lists that begin with a later release than the first, and that release. `ef2c92a` had no

@@ -34,7 +34,7 @@ user tenant on >password ~* &* +@all prefix=tenant: quota=1mb
 ";
 
 /// The certificate metrics exist only if there is a TLS port. No test connects to it.
-const TLS_FILES: &str = concat!(
+pub(crate) const TLS_FILES: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
     "/../../tests/e2e/kubernetes/tls"
 );

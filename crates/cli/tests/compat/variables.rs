@@ -14,6 +14,7 @@ use crate::{
     harness::{self, Cache, MockServer, PROGRAM},
     processes::ports,
     release::{self, Items},
+    servers::TLS_FILES,
 };
 
 const LIST: &str = "other-variables.txt";
@@ -38,6 +39,8 @@ async fn released_variables_without_a_flag_take_effect() {
     probes.extend(bucket_client().await);
     probes.extend(bucket_credentials().await);
     probes.extend(mirror_logins().await);
+    probes.extend(hub_logins().await);
+    probes.extend(ca_bundles().await);
     probes.extend(mirror_address().await);
     probes.extend(google_and_azure().await);
     let effective = probes.into_iter().filter(|(_, has_effect)| *has_effect);
@@ -165,6 +168,60 @@ async fn mirror_logins() -> [Probe; 2] {
     [
         probe("HF_TOKEN", "hf://acme/model").await,
         probe("INFINICACHE_REGISTRY_AUTH", "oci://example.com/acme/app:v1").await,
+    ]
+}
+
+async fn hub_logins() -> [Probe; 5] {
+    // An invalid token is an error, which shows that it was found.
+    let finds_token = async |variables: &[(&str, &str)]| {
+        let mirror = MockServer::start().await;
+        let mut warm = harness::command(PROGRAM);
+        warm.args(["warm", "hf://acme/model", "--mirror-url", &mirror.url])
+            .envs(variables.iter().copied());
+        let error = String::from_utf8(harness::run(&mut warm).await.stderr).unwrap();
+        error.contains("HF_TOKEN: expected")
+    };
+    let probe = async |variable, value: &str| (variable, finds_token(&[(variable, value)]).await);
+    let directory = TempDir::new().unwrap();
+    let cache = directory.path().to_str().unwrap();
+    let home = format!("{cache}/huggingface");
+    let file = format!("{home}/token");
+    fs::create_dir(&home).unwrap();
+    fs::write(&file, "two\nlines").unwrap();
+    let disable = ("HF_HUB_DISABLE_IMPLICIT_TOKEN", "1");
+    let is_disabled = !finds_token(&[("HF_HOME", &home), disable]).await;
+    [
+        probe("HF_HOME", &home).await,
+        (disable.0, is_disabled),
+        probe("HF_TOKEN_PATH", &file).await,
+        probe("HUGGING_FACE_HUB_TOKEN", "two\nlines").await,
+        probe("XDG_CACHE_HOME", cache).await,
+    ]
+}
+
+async fn ca_bundles() -> [Probe; 2] {
+    // Without the system's certificates, a cache with an https origin warns unless it finds others.
+    let finds_certificates = async |variable: &str| {
+        let directory = TempDir::new().unwrap();
+        let policies = directory.path().join("policies");
+        let log = directory.path().join("log");
+        // It is never contacted.
+        fs::write(&policies, "* origin=https://127.0.0.1:1/{key}\n").unwrap();
+        let cache = Cache::start(PROGRAM, |up| {
+            up.env("INFINICACHE_POLICY_FILE", &policies)
+                .env("SSL_CERT_FILE", "/dev/null")
+                .env(variable, format!("{TLS_FILES}/ca.crt"))
+                .stderr(fs::File::create(&log).unwrap())
+        });
+        cache.await.stop().await;
+        let log = fs::read_to_string(log).unwrap();
+        !log.contains("no_ca_certificates")
+    };
+    assert!(!finds_certificates("NO_SUCH_VARIABLE").await);
+    let probe = async |variable| (variable, finds_certificates(variable).await);
+    [
+        probe("CURL_CA_BUNDLE").await,
+        probe("REQUESTS_CA_BUNDLE").await,
     ]
 }
 

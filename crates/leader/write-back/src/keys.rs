@@ -140,6 +140,15 @@ mod tests {
 
     use super::*;
 
+    /// The leaders of a rolling update read each other's claims. Never change these bytes, which 0.5.0 writes.
+    #[test]
+    fn released_claim_record_is_kept() {
+        let released = b"\0\x80ckpt/a\xff\x08\x07\x06\x05\x04\x03\x02\x01W";
+        let id = 0x0102_0304_0506_0708;
+        assert_eq!(claim_of(released), Some((&b"ckpt/a"[..], id)));
+        assert_eq!(claim_key(b"ckpt/a", id), released[..]);
+    }
+
     proptest! {
         #[test]
         fn entries_round_trip(name: Vec<u8>, numbers: [u64; 6], is_delete: bool, is_through: bool) {
