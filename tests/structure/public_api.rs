@@ -114,11 +114,17 @@ fn client_api_list_is_up_to_date() {
         .filter(|(name, _)| name.starts_with("client::"));
     let sources = files.map(|(_, file)| fs::read_to_string(file).unwrap());
     let mut all: BTreeSet<String> = sources.flat_map(|source| items(&source)).collect();
-    // The client re-exports this one type of another crate.
+    // The client re-exports one type and one function of other crates.
     let names = items(&fs::read_to_string(&modules["hub::name"]).unwrap());
     let is_about_it =
         |item: &String| item.starts_with("Repository:") || item.ends_with(" Repository");
     all.extend(names.into_iter().filter(is_about_it));
+    let loans = items(&fs::read_to_string(&modules["zero-copy::loan"]).unwrap());
+    all.extend(
+        loans
+            .into_iter()
+            .filter(|item| item.contains("fn receive_in_place")),
+    );
     let listed = all.iter().filter(|item| !is_hidden(item, &all));
     let list: String = listed.map(|item| format!("{item}\n")).collect();
     let file = root().join("crates/client/api.txt");
