@@ -19,7 +19,7 @@ data:
   INFINICACHE_PARITY: "2"
   # Must match `infinicache manifests --idle-window`. Nodes that hold data are woken within it.
   INFINICACHE_NODE_IDLE_WINDOW: 60s
-  # Capacity of a 1 GiB node, assumed until the node reports its own.
+  # Capacity of a 1 GiB node, assumed only if a node's Service does not show its size.
   INFINICACHE_NODE_MEMORY: 868MiB
   # A third of the memory limit: S3 and the mirrors add half as much again.
   INFINICACHE_BUFFER_BYTES: 340MiB

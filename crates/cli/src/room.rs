@@ -4,7 +4,7 @@ use anyhow::{Result, bail};
 use infinicache_daemon::ByteSize;
 use infinicache_engine::Error;
 use infinicache_remote::ProxySet;
-use infinicache_tiers::kept::capacity_advice;
+use infinicache_tiers::kept::RoomAdvice;
 
 use crate::{connect::Servers, human, name, origins::Origins};
 
@@ -15,6 +15,7 @@ pub struct Room {
     pool: Option<u64>,
     /// True if several files can exceed these limits together, because of a backing store or further caches.
     may_overflow: bool,
+    advice: RoomAdvice,
     origins: Origins,
 }
 
@@ -44,11 +45,17 @@ impl Room {
 
     fn parse(info: &str, database: u32) -> Self {
         let field = |name| info.lines().find_map(|line| line.strip_prefix(name));
-        let pool = field("max_content_bytes:").and_then(|bytes| bytes.parse().ok());
+        let bytes = |name| field(name)?.parse::<u64>().ok();
+        let pool = bytes("max_content_bytes:");
+        let classes = info.lines().filter_map(|line| {
+            let (class, _) = line.strip_prefix("class_")?.split_once(':')?;
+            class.parse().ok()
+        });
         Self {
             // A pool that has not found its nodes yet reports 0.
             pool: pool.filter(|bytes| *bytes > 0),
             may_overflow: field("store_enabled:") == Some("1"),
+            advice: RoomAdvice::new(classes, bytes("configured_room_bytes:")),
             origins: Origins::parse(info, database),
         }
     }
@@ -67,7 +74,7 @@ impl Room {
             (_, Some(pool)) if size > pool => format!(
                 "the cache holds at most {}: {}",
                 human::bytes(pool),
-                capacity_advice(size)
+                self.advice.to_fit(size)
             ),
             _ => return Ok(()),
         };

@@ -2,6 +2,7 @@
 #![cfg(target_os = "linux")]
 
 mod processes;
+mod room;
 mod start;
 
 use std::{

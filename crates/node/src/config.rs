@@ -5,6 +5,8 @@ use std::{net::IpAddr, path::PathBuf, str::FromStr, sync::Arc, time::Duration};
 use anyhow::Context;
 use clap::Parser;
 use infinicache_daemon::{ByteSize, SecretSource, memory, parse_duration};
+use infinicache_wire::footprint::NODE_OVERHEAD as OVERHEAD;
+pub use infinicache_wire::footprint::capacity_within;
 
 use crate::{disk::Disk, store::Limits};
 
@@ -147,19 +149,8 @@ impl FromStr for DirectPort {
     }
 }
 
-/// Bytes that even the smallest node needs in addition to its chunks, for the process and its links.
-const OVERHEAD: u64 = 32 << 20;
-
 /// The part of [`OVERHEAD`] for the process itself and its link to the proxy.
 const PROCESS_BYTES: u64 = 10 << 20;
-
-/// Returns the capacity in bytes of a node whose container has a memory limit of `limit` bytes.
-///
-/// This reserves 32 MiB and an eighth of the remainder, for the process, its allocator, and its links with
-/// their socket queues. A node that exceeds the limit is killed and loses all its chunks.
-pub fn capacity_within(limit: u64) -> u64 {
-    limit.saturating_sub(OVERHEAD) / 8 * 7
-}
 
 /// Returns the least memory limit for which [`capacity_within`] is at least `capacity`.
 pub fn limit_for(capacity: u64) -> u64 {

@@ -28,7 +28,6 @@ use infinicache_daemon::units::format_size;
 use infinicache_host::{backoff::Backoff, clock};
 use infinicache_http::Store;
 use infinicache_origin::{KeyOrigins, redact_url};
-use infinicache_tiers::kept::capacity_advice;
 use infinicache_wire::pins::{Pin, PinDelay, PinState};
 use parking_lot::Mutex;
 use tokio::time;
@@ -383,9 +382,8 @@ impl PinKeeper {
                  beside other pins and quotas with evict=never: {}",
                 content.describe(room),
                 format_size(free),
-                capacity_advice(
-                    taken.saturating_add(room.max(content.room(&cost.at_full_width())))
-                )
+                pool.advice()
+                    .to_fit(taken.saturating_add(room.max(content.room(&cost.at_full_width()))))
             ))
         );
         Ok(())

@@ -35,8 +35,11 @@ spec:
     - jsonPath: .status.maxNodes
       name: Max
       type: integer
-    - jsonPath: .status.used
+    - jsonPath: .status.totalUsed
       name: Used
+      type: string
+    - jsonPath: .status.totalCapacity
+      name: Capacity
       type: string
     - jsonPath: .status.objects
       name: Objects
@@ -1859,7 +1862,7 @@ spec:
                 - name
                 type: object
               capacity:
-                description: Total capacity of the awake nodes
+                description: Capacity of all memory nodes that the cache may have, including parity
                 type: string
               classes:
                 description: Node counts and usage of the classes other than memory
@@ -1867,7 +1870,7 @@ spec:
                   description: The status of a node class other than memory.
                   properties:
                     capacity:
-                      description: Total capacity of the awake nodes
+                      description: Capacity of all nodes that the class may have, including parity
                       type: string
                     name:
                       default: ""
@@ -2256,6 +2259,12 @@ spec:
                     description: URL of the backing store
                     type: string
                 type: object
+              totalCapacity:
+                description: Capacity of the memory nodes and of all other classes, including parity
+                type: string
+              totalUsed:
+                description: Capacity used by values in all classes, including parity
+                type: string
               transfers:
                 description: >-
                   Progress, rate and time left of the unfinished flushes, pins, preloads and
@@ -2267,7 +2276,7 @@ spec:
                 description: Total size of the acknowledged writes that the origins do not have yet
                 type: string
               used:
-                description: Capacity used by values, including parity
+                description: Memory used by values, including parity
                 type: string
               version:
                 description: Running version of infinicache

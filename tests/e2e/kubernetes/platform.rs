@@ -155,9 +155,19 @@ impl Platform {
         let router = Router::new().fallback(forward).with_state(state);
         let passing = tokio::spawn(async { axum::serve(listener, router).await.unwrap() });
         let [redis, admin, nodes] = ports();
+        let mut documents = ["k8s", "knative"].map(checked_in).concat();
+        for service in documents
+            .iter_mut()
+            .filter(|it| it["apiVersion"] == KNATIVE)
+        {
+            // All pods share the memory of one machine. The proxy reads their size from the template.
+            let variables = &mut service["spec"]["template"]["spec"]["containers"][0]["env"];
+            let memory = json!({ "name": "INFINICACHE_NODE_MEMORY", "value": "64MiB" });
+            variables.as_array_mut().unwrap().push(memory);
+        }
         let platform = Self {
             api: Api::start(&directory).await,
-            documents: ["k8s", "knative"].map(checked_in).concat(),
+            documents,
             pods,
             requested: asked,
             ingress,
@@ -251,10 +261,9 @@ impl Platform {
             .env("PORT", port.to_string())
             .env("K_SERVICE", node)
             .env("HOSTNAME", &name)
-            // All pods share one IP address and the memory of one machine.
+            // All pods share one IP address.
             .env("INFINICACHE_LISTEN_ADDRESS", "127.0.0.1")
             .env("INFINICACHE_DIRECT_PORT", "0")
-            .env("INFINICACHE_NODE_MEMORY", "64MiB")
             .stdin(Stdio::null())
             .stderr(self.log(&name))
             .kill_on_drop(true)

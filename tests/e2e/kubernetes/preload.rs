@@ -23,7 +23,6 @@ async fn small_pool(other_policy: &str) -> (Platform, Scratch) {
     let mut platform = Platform::without_proxy(3).await;
     platform.configure(&[
         ("INFINICACHE_MIN_NODES", "0"),
-        ("INFINICACHE_NODE_MEMORY", "64MiB"),
         ("INFINICACHE_POLICY_FILE", policies.to_str().unwrap()),
     ]);
     platform

@@ -13,6 +13,10 @@ use crate::{LinkEncryption, Secret, control::NodeStatus, write_back::BacklogRepo
 /// While fewer exist, a write waits for new nodes before it evicts.
 pub const MAX_NODES_ANNOTATION: &str = "infinicache.io/max-nodes";
 
+/// Annotation on each node of another class: the number of nodes that the operator may create in that class.
+/// Proxies before 0.6.0 would apply [`MAX_NODES_ANNOTATION`] to the memory nodes, whichever node has it.
+pub const CLASS_MAX_NODES_ANNOTATION: &str = "infinicache.io/class-max-nodes";
+
 /// Label on a node's pods, if it runs without Knative: the name of the node.
 pub const NODE_LABEL: &str = "infinicache.io/node";
 
@@ -84,8 +88,8 @@ pub struct CacheReport {
     pub capacity_bytes: u64,
     /// Bytes of data and parity stored on those nodes.
     pub used_bytes: u64,
-    /// Total capacity of all usable nodes of that class, including those that are asleep. Proxies
-    /// of 0.1.0 do not report it.
+    /// Total capacity of all usable nodes of that class, including those that are asleep, and since
+    /// 0.6.0 those that the operator may still create. Proxies of 0.1.0 do not report it.
     pub total_capacity_bytes: u64,
     /// The nodes of the pool, including those that are leaving it.
     pub nodes: Vec<NodeStatus>,

@@ -360,7 +360,7 @@ pub struct NodeStatus {
     /// Failure domain: the zone.
     #[serde(default)]
     pub zone: String,
-    /// Capacity in bytes.
+    /// Capacity in bytes: as last reported, or else as configured. 0 if neither is known.
     pub capacity: u64,
     /// Bytes placed on the node.
     pub used: u64,
@@ -396,7 +396,7 @@ pub struct ClassUsage {
     pub nodes: usize,
     /// Bytes placed on the nodes.
     pub used: u64,
-    /// Total capacity in bytes of the nodes that have been awake.
+    /// Total capacity in bytes of the nodes, including those that are asleep.
     pub capacity: u64,
 }
 

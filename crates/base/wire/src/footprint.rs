@@ -55,6 +55,17 @@ pub fn max_disk_chunks(memory: u64, capacity: u64) -> u64 {
     (memory / 2).saturating_sub(capacity >> 10) >> 10
 }
 
+/// Bytes that even the smallest node needs in addition to its chunks, for the process and its links.
+pub const NODE_OVERHEAD: u64 = 32 << 20;
+
+/// Returns the capacity in bytes of a node whose container has a memory limit of `limit` bytes.
+///
+/// This reserves 32 MiB and an eighth of the remainder, for the process, its allocator, and its links with
+/// their socket queues. A node that exceeds the limit is killed and loses all its chunks.
+pub fn capacity_within(limit: u64) -> u64 {
+    limit.saturating_sub(NODE_OVERHEAD) / 8 * 7
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -22,6 +22,14 @@ pub struct ClassPlan {
     pub size: ByteSize,
     /// The directory that the nodes share, or `None` if they store chunks in memory.
     pub directory: Option<PathBuf>,
+    /// The flag that has set the size.
+    sized_by: SizeFlag,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum SizeFlag {
+    Class,
+    Disks,
 }
 
 /// The content that disk nodes must hold, and their directory: `SIZE` or `SIZE:DIRECTORY`.
@@ -44,6 +52,7 @@ impl Disks {
             nodes,
             size: ByteSize(size.with_context(|| format!("--disks {}: too large", self.capacity))?),
             directory: Some(self.directory),
+            sized_by: SizeFlag::Disks,
         })
     }
 }
@@ -68,6 +77,14 @@ impl FromStr for Disks {
 }
 
 impl ClassPlan {
+    /// Returns the flag with which the user changes the size of this class.
+    pub(super) fn flag(&self) -> String {
+        match self.sized_by {
+            SizeFlag::Class => format!("--class {}", self.class),
+            SizeFlag::Disks => "--disks".to_owned(),
+        }
+    }
+
     pub(super) fn names(&self) -> impl Iterator<Item = String> {
         (0..self.nodes).map(|number| format!("{}-{number}", self.class))
     }
@@ -116,6 +133,7 @@ impl FromStr for ClassPlan {
             nodes: nodes.parse::<u16>().context(FORM)?.into(),
             size: size.parse()?,
             directory: (!directory.is_empty()).then(|| directory.into()),
+            sized_by: SizeFlag::Class,
         })
     }
 }

@@ -18,15 +18,21 @@ pub(super) fn check(plan: &Plan) -> Result<()> {
     let room: u64 = classes
         .map(|(nodes, size)| room(vec![size.0; nodes], code))
         .sum();
+    let advice = match plan.classes.iter().min_by_key(|class| class.class) {
+        Some(class) => format!("raise {}", class.flag()),
+        None => format!(
+            "raise --memory or --nodes, or set --capacity {}MiB",
+            reserved.div_ceil(1 << 20)
+        ),
+    };
     ensure!(
         reserved <= room,
         ExitReason::Invalid(format!(
             "the quotas with evict=never add up to {}, but only {} fit after the loss of {}: \
-             lower them, or raise --memory or --nodes, or set --capacity {}MiB",
+             lower them, or {advice}",
             human::bytes(reserved),
             human::bytes(room),
             human::count(plan.parity, "node"),
-            reserved.div_ceil(1 << 20),
         ))
     );
     Ok(())

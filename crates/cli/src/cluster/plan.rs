@@ -13,6 +13,7 @@ use infinicache_proxy::{
     config_file,
 };
 use infinicache_socket::shared::PortRole;
+use infinicache_wire::NodeClass;
 
 use super::{access::AccessFiles, class::ClassPlan, replicas::Replica, test_options::TestOptions};
 use crate::{
@@ -224,16 +225,21 @@ impl Plan {
     }
 
     fn urls(&self, activator: SocketAddr) -> String {
-        let url = |name| format!("{name}=http://{activator}/{name}");
-        let others = self.classes.iter().flat_map(|it| {
-            it.names()
-                .map(move |name| format!("{}/{}", it.class, url(name)))
-        });
-        self.names()
-            .map(url)
-            .chain(others)
-            .collect::<Vec<_>>()
-            .join(",")
+        let entry = |class: NodeClass, size: ByteSize, name: String| {
+            format!("{class}:{size}/{name}=http://{activator}/{name}")
+        };
+        let memory = self
+            .names()
+            .map(|name| entry(NodeClass::Memory, self.memory, name));
+        let mut entries = Vec::from_iter(memory);
+        for class in &self.classes {
+            entries.extend(
+                class
+                    .names()
+                    .map(|name| entry(class.class, class.size, name)),
+            );
+        }
+        entries.join(",")
     }
 }
 
@@ -330,7 +336,7 @@ pub(super) mod tests {
         let proxy = proxy(&plan(), "127.0.0.1:99");
         assert_eq!(
             variable(&proxy, "INFINICACHE_NODES").unwrap(),
-            "node-0=http://127.0.0.1:99/node-0,node-1=http://127.0.0.1:99/node-1,node-2=http://127.0.0.1:99/node-2"
+            "memory:1MiB/node-0=http://127.0.0.1:99/node-0,memory:1MiB/node-1=http://127.0.0.1:99/node-1,memory:1MiB/node-2=http://127.0.0.1:99/node-2"
         );
         assert_eq!(
             variable(&proxy, "INFINICACHE_NODE_IDLE_WINDOW").unwrap(),

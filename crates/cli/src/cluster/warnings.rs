@@ -25,10 +25,12 @@ fn too_little_disk(class: &ClassPlan) -> Option<String> {
     let needed = class.size.0.saturating_mul(class.nodes as u64);
     (needed > free).then(|| {
         format!(
-            "the disk nodes can take {}, but {} has {} free: lower --disks, or name another directory",
+            "the {} nodes can take {}, but {} has {} free: lower {}, or name another directory",
+            class.class,
             human::bytes(needed),
             directory.display(),
             human::bytes(free),
+            class.flag(),
         )
     })
 }
@@ -77,6 +79,7 @@ fn too_little_memory(plan: &Plan, available_bytes: u64) -> Option<String> {
         .classes
         .iter()
         .filter(|class| class.directory.is_none());
+    let flags = in_memory.clone().map(|class| format!("{}, ", class.flag()));
     let classes = in_memory.map(|class| (class.nodes, class.size));
     let sizes = classes.chain([(plan.nodes, plan.memory)]);
     let bytes = sizes.map(|(nodes, size)| size.0.saturating_mul(nodes as u64));
@@ -84,18 +87,21 @@ fn too_little_memory(plan: &Plan, available_bytes: u64) -> Option<String> {
     (needed > available_bytes).then(|| {
         format!(
             "the nodes can take {} of memory, but this machine or container has {}: once the cache \
-             fills, the system will kill nodes and their data is lost. Lower --capacity, --memory or \
+             fills, the system will kill nodes and their data is lost. Lower --capacity, {}--memory or \
              --nodes",
             human::bytes(needed),
             human::bytes(available_bytes),
+            String::from_iter(flags),
         )
     })
 }
 
 #[cfg(test)]
 mod tests {
+    use infinicache_engine::Code;
+
     use super::*;
-    use crate::cluster::plan::tests::plan_with;
+    use crate::cluster::{Disks, plan::tests::plan_with};
 
     /// Returns a plan for 3 nodes of 1 MiB.
     fn plan(flags: &str) -> Plan {
@@ -109,7 +115,10 @@ mod tests {
     fn disks_are_compared_with_the_free_space() {
         let warning = |size| too_little_disk(&format!("disk=3x{size}:new/disks").parse().unwrap());
         assert_eq!(warning("1MiB"), None);
-        assert!(warning("1000TiB").unwrap().contains("lower --disks"));
+        assert!(warning("1000TiB").unwrap().contains("lower --class disk,"));
+        let disks: Disks = "1000TiB:new/disks".parse().unwrap();
+        let class = disks.class(500, Code::new(10, 2).unwrap()).unwrap();
+        assert!(too_little_disk(&class).unwrap().contains("lower --disks,"));
     }
 
     #[test]
@@ -134,7 +143,7 @@ mod tests {
                 },
                 Some("Lower --capacity"),
             ),
-            (class("remote=2x1MiB"), Some("Lower --capacity")),
+            (class("remote=2x1MiB"), Some("--class remote")),
             (class("disk=2x1GiB:/d"), None),
             (plan("--bucket a=/o,write=back"), Some("add survive=nodes")),
             (plan("--bucket a=/o,write=back,survive=nodes"), None),

@@ -161,7 +161,7 @@ fn classes(view: &PoolStatus) -> String {
 
 fn nodes(view: &PoolStatus) -> String {
     let row = |node: &NodeStatus| {
-        // A node without a process has no capacity.
+        // The capacity of a node that has never run may be unknown.
         let of_process = |cell: String| if node.capacity > 0 { cell } else { "-".into() };
         [
             node.name.clone(),

@@ -25,8 +25,10 @@ pub struct ObservedService {
     pub class: NodeClass,
     /// True if the Service is ready to start an instance.
     pub ready: bool,
-    /// The maximum number of memory nodes that the operator may create, if this Service states it.
+    /// The maximum number of nodes that the operator may create in this class, if this Service states it.
     pub max_nodes: Option<usize>,
+    /// The capacity in bytes that the Service's template gives the node, if it shows one.
+    pub capacity: Option<u64>,
 }
 
 /// A pod that runs an instance of a node.

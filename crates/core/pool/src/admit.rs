@@ -146,7 +146,7 @@ impl Admission {
         if is_replaced {
             return Ok((member, AdmissionKind::Replaced));
         }
-        state.capacity = hello.capacity;
+        state.reported_capacity = Some(hello.capacity);
         Ok((member, AdmissionKind::New))
     }
 

@@ -121,7 +121,7 @@ pub struct Pool {
     /// The pool under test.
     pub nodes: Nodes,
     /// The node's wake URL.
-    pub(crate) url: Uri,
+    pub url: Uri,
     pub(crate) script: Arc<NodeScript>,
 }
 
@@ -132,7 +132,7 @@ impl Pool {
     }
 
     /// Starts a pool whose one node is either `configured` or has yet to be discovered.
-    pub(crate) async fn start(timing: LifecycleTimings, configured: bool) -> Self {
+    pub async fn start(timing: LifecycleTimings, configured: bool) -> Self {
         let bind = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
         let local = (Ipv4Addr::LOCALHOST, 0).into();
         let node_listener = infinicache_socket::listen(local, Keepalive::INTERNAL);
@@ -157,6 +157,7 @@ impl Pool {
             .unwrap();
         let address = NodeAddress {
             class: NodeClass::Memory,
+            capacity: None,
             name: "n".into(),
             url: url.clone(),
         };

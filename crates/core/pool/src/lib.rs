@@ -59,7 +59,7 @@ pub use crate::{
     membership::Membership,
     node::{availability::Usable, lifecycle::LifecycleTimings, ticks::PAUSE_THRESHOLD},
     nodes::Nodes,
-    platform::observed_state::Observed,
+    platform::observed_state::{ClassSize, Observed},
     routes::ROUTE_LIFETIME,
     settings::{NodeAddress, Settings},
 };

@@ -3,19 +3,22 @@
 use std::{str::FromStr, sync::Arc, time::Duration};
 
 use hyper::Uri;
+use infinicache_daemon::ByteSize;
 use infinicache_membership::Epoch;
 use infinicache_platform::witness::Witness;
 use infinicache_wire::{LinkEncryption, NodeClass, RunId, Secret, wake::Lifetimes};
 
 use crate::{clock::PoolClock, node::lifecycle::LifecycleTimings};
 
-/// The name, class and wake URL of a node.
+/// The name, class, size and wake URL of a node: `[CLASS[:SIZE]/]NAME=URL`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeAddress {
     /// The node's name.
     pub name: String,
     /// The node's storage class.
     pub class: NodeClass,
+    /// The capacity in bytes that the node is configured with, if that is known.
+    pub capacity: Option<u64>,
     /// The URL that wake requests are sent to.
     pub url: Uri,
 }
@@ -26,11 +29,19 @@ impl FromStr for NodeAddress {
     fn from_str(text: &str) -> Result<Self, String> {
         let (name, url) = text.split_once('=').ok_or("expected NAME=URL")?;
         let (class, name) = name.split_once('/').unwrap_or(("memory", name));
+        let (class, capacity) = match class.split_once(':') {
+            Some((class, size)) => {
+                let ByteSize(bytes) = size.parse().map_err(|error| format!("{size}: {error}"))?;
+                (class, Some(bytes))
+            }
+            None => (class, None),
+        };
         let url: Uri = url.parse().map_err(|error| format!("{url}: {error}"))?;
         match (name.is_empty(), url.scheme_str(), url.host()) {
             (false, Some("http"), Some(_)) => Ok(Self {
                 name: name.to_owned(),
                 class: class.parse().map_err(|error| format!("{class}: {error}"))?,
+                capacity,
                 url,
             }),
             _ => Err(format!(
@@ -77,7 +88,21 @@ mod tests {
     fn node_address_is_parsed() {
         let node: NodeAddress = "node-0=http://127.0.0.1:8080/node-0".parse().unwrap();
         assert_eq!(node.name, "node-0");
-        for wrong in ["node-0", "=http://h", "n=ftp://h", "n=/path", "n=http://"] {
+        assert_eq!(node.capacity, None);
+        let disk: NodeAddress = "disk:2GiB/host:80=http://host".parse().unwrap();
+        assert_eq!(
+            (disk.class, disk.capacity),
+            (NodeClass::Disk, Some(2 << 30))
+        );
+        assert_eq!(disk.name, "host:80");
+        for wrong in [
+            "disk:much/n=http://h",
+            "node-0",
+            "=http://h",
+            "n=ftp://h",
+            "n=/path",
+            "n=http://",
+        ] {
             assert!(wrong.parse::<NodeAddress>().is_err(), "{wrong}");
         }
     }

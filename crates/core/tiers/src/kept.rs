@@ -1,6 +1,7 @@
 //! The limit on pins and on quotas with `evict=never`.
 
 use infinicache_erasure::Code;
+use infinicache_wire::NodeClass;
 
 /// The labels and rounded units of a large value may add this percentage without counting. It comes out of
 /// the tenth of the nodes that is no part of the room.
@@ -36,13 +37,51 @@ pub fn code_on_hosts(full: Code, hosts: usize) -> Code {
     narrowed.filter(|_| hosts > 1).unwrap_or(full)
 }
 
-/// Returns the advice for a refusal, in which `content` bytes would have had to fit.
-pub fn capacity_advice(content: u64) -> String {
-    let size = match content.div_ceil(1 << 20) {
-        mebibytes @ ..1024 => format!("{mebibytes}Mi"),
-        mebibytes => format!("{}Gi", mebibytes.div_ceil(1024)),
-    };
-    format!("set spec.capacity of the Cache, or --capacity of `up`, to at least {size}")
+/// The way to give a cache more room.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RoomAdvice {
+    /// The class to enlarge.
+    class: NodeClass,
+    /// The [`room`] with the configured sizes, if nodes have reported less because their file systems are short of space.
+    pub configured_room: Option<u64>,
+}
+
+impl RoomAdvice {
+    /// Creates the advice for a cache with these `classes`. Disks are preferred, and memory is the last choice.
+    pub fn new(classes: impl IntoIterator<Item = NodeClass>, configured_room: Option<u64>) -> Self {
+        let others = classes.into_iter().filter(|class| !class.is_memory());
+        Self {
+            class: others.min().unwrap_or(NodeClass::Memory),
+            configured_room,
+        }
+    }
+
+    /// Returns the text for a refusal, in which `content` bytes would have had to fit.
+    pub fn to_fit(&self, content: u64) -> String {
+        let size = match content.div_ceil(1 << 20) {
+            mebibytes @ ..1024 => format!("{mebibytes}Mi"),
+            mebibytes => format!("{}Gi", mebibytes.div_ceil(1024)),
+        };
+        let setting = match self.class {
+            NodeClass::Memory => {
+                format!("set spec.capacity of the Cache, or --capacity of `up`, to at least {size}")
+            }
+            NodeClass::Disk => format!(
+                "set spec.disks.capacity of the Cache, or --disks of `up`, to at least {size} \
+                 (with spec.classes or --class, give the class disk more or larger nodes)"
+            ),
+            class => format!(
+                "give the class {class} more or larger nodes, in spec.classes of the Cache or with \
+                 --class, to hold at least {size}"
+            ),
+        };
+        let free_space = "free space on the file systems of the disk nodes, which have less than their configured size";
+        match self.configured_room {
+            None => setting,
+            Some(room) if content <= room => free_space.to_owned(),
+            Some(_) => format!("{free_space}, and {setting}"),
+        }
+    }
 }
 
 /// Returns how many bytes of large values fit on nodes with these `capacities`.
@@ -72,6 +111,22 @@ mod tests {
             assert!(room(vec![capacity - (1 << 20); nodes], code) < content);
             assert_eq!(node_capacity_for(u64::MAX, nodes, code), None);
         }
+    }
+
+    #[test]
+    fn advice_names_what_limits_the_room() {
+        let advice = |classes: &[&str], configured_room| {
+            let classes = classes.iter().map(|name| name.parse().unwrap());
+            RoomAdvice::new(classes, configured_room).to_fit(3 << 30)
+        };
+        assert!(advice(&["memory"], None).ends_with("--capacity of `up`, to at least 3Gi"));
+        assert!(advice(&["memory", "remote"], None).contains("the class remote"));
+        assert!(advice(&["remote", "disk"], None).contains("--disks of `up`, to at least 3Gi"));
+        // A larger setting would change nothing.
+        let short = advice(&["disk"], Some(4 << 30));
+        assert!(short.starts_with("free space") && !short.contains("--disks"));
+        let both = advice(&["disk"], Some(2 << 30));
+        assert!(both.starts_with("free space") && both.contains("--disks"));
     }
 
     #[test]

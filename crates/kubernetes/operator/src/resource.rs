@@ -85,7 +85,12 @@ use self::{
     ),
     printcolumn(name = "Awake", type_ = "integer", json_path = ".status.nodes.awake"),
     printcolumn(name = "Max", type_ = "integer", json_path = ".status.maxNodes"),
-    printcolumn(name = "Used", type_ = "string", json_path = ".status.used"),
+    printcolumn(name = "Used", type_ = "string", json_path = ".status.totalUsed"),
+    printcolumn(
+        name = "Capacity",
+        type_ = "string",
+        json_path = ".status.totalCapacity"
+    ),
     printcolumn(name = "Objects", type_ = "integer", json_path = ".status.objects"),
     printcolumn(
         name = "Survives",

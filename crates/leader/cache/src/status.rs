@@ -103,10 +103,7 @@ impl Cache {
             misses,
             capacity_bytes: awake().map(|node| node.capacity).sum(),
             used_bytes: awake().map(|node| node.used).sum(),
-            total_capacity_bytes: self
-                .features
-                .room
-                .class_capacity(NodeClass::Memory, self.objects.settings().presumed_capacity),
+            total_capacity_bytes: self.room().max_class_capacity(NodeClass::Memory),
             evicted_objects: self.objects.removals("evicted"),
             released: released(self),
             failing_disks: self.failing_disks(),

@@ -332,6 +332,7 @@ mod tests {
             class: address.class,
             ready: true,
             max_nodes: Some(max_nodes),
+            capacity: None,
         };
         node.pool.nodes.observer().observe(Observation {
             services: [(address.name, service)].into(),

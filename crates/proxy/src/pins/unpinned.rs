@@ -7,7 +7,6 @@ use futures_util::future::join_all;
 use infinicache_daemon::units::format_size;
 use infinicache_host::clock;
 use infinicache_origin::redact_url;
-use infinicache_tiers::kept::capacity_advice;
 use infinicache_wire::pins::{Pin, PinDelay};
 use tokio::{sync::Semaphore, time};
 use tracing::{info, warn};
@@ -126,7 +125,10 @@ impl PinKeeper {
             "{}, but only {} would fit on the nodes, beside pins and values with evict=never: {}",
             content.describe(room),
             format_size(free),
-            capacity_advice(kept.saturating_add(room.max(content.room(&cost.at_full_width()))))
+            self.cache
+                .room()
+                .advice()
+                .to_fit(kept.saturating_add(room.max(content.room(&cost.at_full_width()))))
         );
         self.until_nodes_start().await?;
         let reporting = async {

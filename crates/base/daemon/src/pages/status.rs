@@ -8,8 +8,11 @@ use axum::{
     http::header,
     response::{Html, IntoResponse, Response},
 };
-use infinicache_wire::cache_report::{CacheReport, ThroughputSample};
-use infinicache_wire::write_back::UNNAMED_LOSS;
+use infinicache_wire::{
+    cache_report::{CacheReport, ThroughputSample},
+    control::ClassUsage,
+    write_back::UNNAMED_LOSS,
+};
 
 pub use self::cached::PublicContents;
 use self::units::{ago, duration, percent};
@@ -127,18 +130,38 @@ fn benefit(report: &CacheReport) -> String {
 }
 
 fn capacity(report: &CacheReport) -> String {
-    // A draining node still holds data, but its capacity no longer counts as usable.
-    let total = report.total_capacity_bytes.max(report.capacity_bytes);
+    let mut classes = vec![ClassUsage {
+        used: report.used_bytes,
+        // A draining node still holds data, but its capacity no longer counts as usable.
+        capacity: report.total_capacity_bytes.max(report.capacity_bytes),
+        ..ClassUsage::default()
+    }];
+    let others = ClassUsage::of(&report.nodes).into_iter();
+    classes.extend(others.filter(|usage| !usage.class.is_memory()));
+    let used = classes.iter().map(|usage| usage.used).sum();
+    let total = classes.iter().map(|usage| usage.capacity).sum();
     // With a backing store, values are parked rather than evicted when space runs out.
     let last_full = report.last_eviction_seconds;
-    cards(&[
+    let totals = cards(&[
         ("keys and pages", report.objects.to_string()),
-        ("used, with parity", format_size(report.used_bytes)),
+        ("used, with parity", format_size(used)),
         ("capacity of all nodes", format_size(total)),
-        ("full", percent(report.used_bytes, total)),
+        ("full", percent(used, total)),
         ("objects evicted", report.evicted_objects.to_string()),
         ("last out of space", last_full.map_or("never".into(), ago)),
-    ])
+    ]);
+    if classes.len() == 1 {
+        return totals;
+    }
+    let rows = classes.iter().map(|usage| {
+        [
+            usage.class.to_string(),
+            format_size(usage.used),
+            format_size(usage.capacity),
+            percent(usage.used, usage.capacity),
+        ]
+    });
+    totals + &table(["class", "used", "capacity", "full"], rows)
 }
 
 fn traffic(report: &CacheReport) -> String {

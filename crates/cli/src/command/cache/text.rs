@@ -31,7 +31,7 @@ pub(super) fn list(caches: &[Cache]) -> String {
             summary,
             number(nodes),
             cache.sized_spec().nodes.max.to_string(),
-            figures.used.unwrap_or("-".into()),
+            figures.total_used.or(figures.used).unwrap_or("-".into()),
             number(figures.objects),
             number(figures.losses_survivable.map(i64::from)),
         ]

@@ -287,6 +287,31 @@ mod tests {
     }
 
     #[test]
+    fn capacity_is_read_from_the_template() {
+        let secret = json!({ "name": "INFINICACHE_SECRET_FILE", "value": "secret" });
+        let disk = json!({ "name": "INFINICACHE_NODE_DISK", "value": "100GiB" });
+        let memory = json!({ "name": "INFINICACHE_NODE_MEMORY", "value": "64MiB" });
+        let indirect = json!({ "name": "INFINICACHE_NODE_DISK", "valueFrom": {} });
+        for (variables, limit, expected) in [
+            (json!([secret]), "1Gi", Some(868 << 20)),
+            (json!([secret]), "1073741824000m", Some(868 << 20)),
+            (json!([secret, memory]), "1Gi", Some(64 << 20)),
+            (json!([secret, memory, disk]), "1Gi", Some(100 << 30)),
+            (json!([secret, indirect]), "1Gi", None),
+            (json!([secret]), "much", None),
+            (json!(null), "1Gi", None),
+        ] {
+            let sidecar = json!({ "resources": { "limits": { "memory": "4Gi" } } });
+            let node = json!({ "env": variables, "resources": { "limits": { "memory": limit } } });
+            let mut service = ready("a");
+            service.data["spec"]["template"]["spec"]["containers"] = json!([sidecar, node]);
+            let mut cluster = Cluster::default();
+            listed(&mut cluster, ResourceKind::Service, [service]);
+            assert_eq!(seen(&cluster, "a").capacity, expected, "{node}");
+        }
+    }
+
+    #[test]
     fn interrupted_list_removes_no_nodes() {
         let mut cluster = Cluster::default();
         listed(&mut cluster, ResourceKind::Service, ["a", "b"].map(ready));

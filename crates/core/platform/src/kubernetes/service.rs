@@ -1,9 +1,14 @@
 //! Parses the required fields of Services and pods, tolerating missing or malformed ones.
 
 use http::Uri;
+use infinicache_daemon::ByteSize;
 use infinicache_wire::{
-    cache_report::{MAX_NODES_ANNOTATION, NODE_LABEL, PREEMPTION_REASON},
+    NodeClass,
+    cache_report::{
+        CLASS_MAX_NODES_ANNOTATION, MAX_NODES_ANNOTATION, NODE_LABEL, PREEMPTION_REASON,
+    },
     class::{CLASS_LABEL, ParseClassError},
+    footprint::capacity_within,
 };
 use kube::{ResourceExt, api::DynamicObject};
 use serde_json::Value;
@@ -44,22 +49,60 @@ pub(super) fn read_service(object: &DynamicObject) -> Result<ObservedService, Se
     read_node(object, url, true_condition(object, "Ready").is_some())
 }
 
-/// Parses the labels and annotations that a node has with either runtime.
+/// Parses the labels, annotations and template that a node has with either runtime.
 pub(super) fn read_node(
     object: &DynamicObject,
     url: Uri,
     ready: bool,
 ) -> Result<ObservedService, ServiceError> {
     let class = object.labels().get(CLASS_LABEL).map(|it| it.parse());
-    let max_nodes = object.annotations().get(MAX_NODES_ANNOTATION);
+    let class: NodeClass = class.transpose()?.unwrap_or_default();
+    let max_nodes = object.annotations().get(if class.is_memory() {
+        MAX_NODES_ANNOTATION
+    } else {
+        CLASS_MAX_NODES_ANNOTATION
+    });
     Ok(ObservedService {
         url,
-        class: class.transpose()?.unwrap_or_default(),
+        class,
         ready,
         max_nodes: max_nodes
             .and_then(|it| it.parse::<u16>().ok())
             .map(usize::from),
+        capacity: template_capacity(&object.data["spec"]["template"]),
     })
+}
+
+/// Returns the capacity in bytes that a node will report when it starts from this pod `template`.
+///
+/// Unlike an annotation, the template has the size after any patch, and whichever release has rendered it.
+fn template_capacity(template: &Value) -> Option<u64> {
+    let mut containers = template["spec"]["containers"].as_array()?.iter();
+    // A patch may have put a sidecar first.
+    let node =
+        containers.find(|container| variable(container, "INFINICACHE_SECRET_FILE").is_some())?;
+    let explicit = variable(node, "INFINICACHE_NODE_DISK")
+        .or_else(|| variable(node, "INFINICACHE_NODE_MEMORY"));
+    if let Some(size) = explicit {
+        return parse_size(size["value"].as_str()?);
+    }
+    let limit = node["resources"]["limits"]["memory"].as_str()?;
+    // Kubernetes prints a quantity such as 1.1Gi in thousandths of a byte.
+    let limit = match limit.strip_suffix('m') {
+        Some(thousandths) => parse_size(thousandths)? / 1000,
+        None => parse_size(limit)?,
+    };
+    Some(capacity_within(limit))
+}
+
+/// Returns the entry for the environment variable `name` in a container.
+fn variable<'a>(container: &'a Value, name: &str) -> Option<&'a Value> {
+    let mut variables = container["env"].as_array()?.iter();
+    variables.find(|variable| variable["name"] == name)
+}
+
+fn parse_size(text: &str) -> Option<u64> {
+    text.parse().ok().map(|ByteSize(bytes)| bytes)
 }
 
 /// Returns the condition of type `name`, if its status is `True`.

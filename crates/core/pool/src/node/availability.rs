@@ -26,8 +26,10 @@ pub struct Usable {
     pub class: NodeClass,
     /// Its member, if that is awake, has responded recently and is in the view.
     pub member: Option<Arc<Member>>,
-    /// Its last known capacity in bytes.
-    pub capacity: u64,
+    /// Its capacity in bytes: as last reported, or else as configured. `None` if neither is known.
+    pub capacity: Option<u64>,
+    /// The capacity in bytes that it is configured with, if that is known.
+    pub configured_capacity: Option<u64>,
     /// Its current or last known host and zone.
     pub site: Site,
     /// True if it is being woken.
@@ -123,12 +125,14 @@ impl Availability {
             let member = self.members.current_of(&mut state);
             let class = member.as_ref().map_or(state.class, |it| it.class);
             let is_awake = state.lifecycle.active().is_some() && state.lifecycle.is_fresh(now);
+            let capacity = state.capacity(member.as_deref());
             let active = member.filter(|member| is_awake && self.membership.is_in_view(member));
             state.is_usable(now).then_some(Usable {
                 node: index,
                 class,
                 member: active,
-                capacity: state.capacity,
+                capacity,
+                configured_capacity: state.configured_capacity,
                 site: state.site.clone(),
                 waking: state.lifecycle.state() == NodeState::Waking,
                 doubtful: state.lifecycle.is_doubtful(now),
@@ -203,7 +207,7 @@ impl Availability {
                 instance: member.map(|member| member.instance),
                 host: site.host,
                 zone: site.zone,
-                capacity: member.map_or(state.capacity, |it| it.memory.capacity()),
+                capacity: state.capacity(member).unwrap_or(0),
                 used: member.map_or(0, |it| it.memory.used()),
                 chunks: member.map_or(0, |it| it.memory.chunks()),
                 heard_ms: current

@@ -21,7 +21,7 @@ use infinicache_wire::{NodeClass, control::NodeState};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use super::lifecycle::{Lifecycle, LifecycleTimings};
-use crate::{settings::NodeAddress, wake::sessions::WakeSessions};
+use crate::{member::Member, settings::NodeAddress, wake::sessions::WakeSessions};
 
 /// The maximum number of distinct node names during one term.
 const MAX_NAMES: usize = 4096;
@@ -49,13 +49,35 @@ pub(crate) struct NodeEntryState {
     pub(crate) wake_sessions: WakeSessions,
     /// The time of its last wake, or else the time at which it was added.
     pub(crate) last_wake: Instant,
-    /// The capacity of the last instance, as an estimate for the next.
-    pub(crate) capacity: u64,
+    /// The capacity in bytes that its next instance is configured with, if that is known.
+    pub(crate) configured_capacity: Option<u64>,
+    /// The capacity that the last instance reported, as an estimate for the next.
+    pub(crate) reported_capacity: Option<u64>,
     /// The host and zone of the last instance, as an estimate for the next.
     pub(crate) site: Site,
 }
 
 impl NodeEntryState {
+    /// Returns its capacity in bytes, given its current `member`. A report wins over the configuration.
+    pub(crate) fn capacity(&self, member: Option<&Member>) -> Option<u64> {
+        let current = member.map(|member| member.memory.capacity());
+        current
+            .or(self.reported_capacity)
+            .or(self.configured_capacity)
+    }
+
+    /// Sets the capacity that its next instance is configured with.
+    pub(crate) fn configure_capacity(&mut self, capacity: Option<u64>) {
+        // Otherwise a node that was enlarged in its sleep would count as small until something woke it.
+        if self
+            .configured_capacity
+            .is_some_and(|before| Some(before) != capacity)
+        {
+            self.reported_capacity = None;
+        }
+        self.configured_capacity = capacity;
+    }
+
     /// Returns whether chunks can be placed on it, possibly after a wake.
     pub(crate) fn is_usable(&self, now: Instant) -> bool {
         let is_active = self.lifecycle.active().is_some();
@@ -125,13 +147,14 @@ impl NodeList {
         all.iter().position(|node| &*node.name == name)
     }
 
-    /// Returns a node's name, class and current wake URL.
+    /// Returns a node's name, class, configured size and current wake URL.
     pub fn address(&self, index: usize) -> NodeAddress {
         let node = self.at(index);
         let state = node.state();
         NodeAddress {
             name: node.name.to_string(),
             class: state.class,
+            capacity: state.configured_capacity,
             url: state.url.clone(),
         }
     }
@@ -234,7 +257,8 @@ impl NodeList {
                 ready: true,
                 wake_sessions: WakeSessions::default(),
                 last_wake: clock::now(),
-                capacity: 0,
+                configured_capacity: address.capacity,
+                reported_capacity: None,
                 site: Site::default(),
             }),
             changed: watch::channel(()).0,

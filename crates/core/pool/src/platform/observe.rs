@@ -96,6 +96,7 @@ impl PlatformObserver {
         {
             let mut state = node.state();
             state.class = seen.class;
+            state.configure_capacity(seen.capacity);
             self.nodes.record_class(seen.class);
             if !state.listed {
                 info!(node = name, url = %seen.url, "node was added to the pool again");
@@ -117,6 +118,7 @@ impl PlatformObserver {
         let address = NodeAddress {
             name: name.to_owned(),
             class: seen.class,
+            capacity: seen.capacity,
             url: seen.url.clone(),
         };
         if !self.nodes.add(address) {

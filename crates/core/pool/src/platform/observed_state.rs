@@ -7,6 +7,7 @@ use std::{
 
 use infinicache_host::{clock, watch};
 use infinicache_platform::{Observation, ObservedPod};
+use infinicache_wire::NodeClass;
 use parking_lot::Mutex;
 
 use crate::member::Member;
@@ -27,7 +28,16 @@ struct ObservedState {
     is_inherited: bool,
     /// The time since which the pool has been observed to have no nodes.
     empty_since: Option<Instant>,
-    max_nodes: usize,
+    classes: BTreeMap<NodeClass, ClassSize>,
+}
+
+/// The size that Kubernetes has been told to give a class, whether or not its nodes exist and are ready.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ClassSize {
+    /// The number of nodes, or 0 if it is unknown.
+    pub nodes: usize,
+    /// The capacity of the smallest node in bytes, if any is known.
+    pub node_capacity: Option<u64>,
 }
 
 /// The extent to which Kubernetes has been observed.
@@ -59,8 +69,7 @@ impl ObservedPlatform {
     /// Stores an observation, after which the pool has `listed` nodes.
     pub(crate) fn set(&self, seen: Observation, listed: usize) {
         let mut state = self.state.lock();
-        let limits = seen.services.values().filter_map(|it| it.max_nodes);
-        state.max_nodes = limits.max().unwrap_or(0);
+        state.classes = class_sizes(&seen);
         state.pods = seen.pods;
         state.is_inherited = false;
         let observed = if seen.all_pods {
@@ -77,7 +86,13 @@ impl ObservedPlatform {
 
     /// Returns the total number of memory nodes that the operator may create, or 0 without one.
     pub fn max_nodes(&self) -> usize {
-        self.state.lock().max_nodes
+        self.class_size(NodeClass::Memory).nodes
+    }
+
+    /// Returns the size of `class` once all its nodes have been created and are ready.
+    pub fn class_size(&self, class: NodeClass) -> ClassSize {
+        let state = self.state.lock();
+        state.classes.get(&class).copied().unwrap_or_default()
     }
 
     /// Records that the nodes come from the previous leader.
@@ -114,4 +129,32 @@ impl ObservedPlatform {
         let is_observed = state.observed.borrow() == Observed::Pods;
         is_observed && !member.pod.is_empty() && !state.pods.contains_key(&member.pod)
     }
+}
+
+fn class_sizes(seen: &Observation) -> BTreeMap<NodeClass, ClassSize> {
+    let classes = BTreeSet::from_iter(seen.services.values().map(|service| service.class));
+    let size = |class: NodeClass| {
+        let services = seen
+            .services
+            .values()
+            .filter(|service| service.class == class);
+        let stated = services
+            .clone()
+            .filter_map(|service| service.max_nodes)
+            .max();
+        // Writes wait for missing memory nodes, so only an operator that creates them may promise any.
+        let existing = if class.is_memory() {
+            0
+        } else {
+            services.clone().count()
+        };
+        ClassSize {
+            nodes: stated.unwrap_or(existing),
+            node_capacity: services.filter_map(|service| service.capacity).min(),
+        }
+    };
+    classes
+        .into_iter()
+        .map(|class| (class, size(class)))
+        .collect()
 }

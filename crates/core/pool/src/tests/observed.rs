@@ -55,6 +55,7 @@ impl Pool {
     fn service(&self) -> ObservedService {
         ObservedService {
             max_nodes: None,
+            capacity: None,
             class: NodeClass::Memory,
             url: self.url.clone(),
             ready: true,
@@ -203,6 +204,7 @@ async fn failed_wake_of_unready_node_logs_no_warning() {
     let pool = Pool::start(TIMING, false).await;
     let nowhere = |ready| ObservedService {
         max_nodes: None,
+        capacity: None,
         class: NodeClass::Memory,
         url: "http://127.0.0.1:1".parse().unwrap(),
         ready,
@@ -297,6 +299,7 @@ async fn wakes_use_the_latest_url() {
     let pool = Pool::start(TIMING, false).await;
     let elsewhere = ObservedService {
         max_nodes: None,
+        capacity: None,
         class: NodeClass::Memory,
         url: "http://127.0.0.1:1".parse().unwrap(),
         ready: true,
@@ -315,10 +318,58 @@ async fn wakes_use_the_latest_url() {
 }
 
 #[tokio::test]
+async fn node_has_its_configured_capacity_until_it_reports() {
+    let pool = Pool::start(TIMING, false).await;
+    let configure = |bytes| {
+        let service = ObservedService {
+            capacity: Some(bytes),
+            ..pool.service()
+        };
+        pool.observe(&[("n", service)], &[]);
+    };
+    let assert_capacity = |bytes| {
+        assert_eq!(pool.view().capacity, bytes);
+        assert_eq!(pool.nodes.availability().usable()[0].capacity, Some(bytes));
+    };
+    configure(5 << 30);
+    assert_capacity(5 << 30);
+    let reported = pool.awake().await.memory.capacity();
+    assert!(reported < 5 << 30);
+    let without_member = || pool.nodes.list().at(0).state().capacity(None);
+    configure(5 << 30);
+    assert_capacity(reported);
+    assert_eq!(without_member(), Some(reported));
+
+    // The running instance keeps its size, but says nothing about the next.
+    configure(6 << 30);
+    assert_capacity(reported);
+    assert_eq!(without_member(), Some(6 << 30));
+}
+
+#[tokio::test]
+async fn class_size_includes_nodes_that_are_missing_or_not_ready() {
+    let pool = Pool::start(TIMING, false).await;
+    let disk = |max_nodes| ObservedService {
+        class: NodeClass::Disk,
+        ready: false,
+        capacity: Some(1 << 40),
+        max_nodes,
+        ..pool.service()
+    };
+    for (max_nodes, expected) in [(None, 2), (Some(15), 15)] {
+        pool.observe(&[("a", disk(max_nodes)), ("b", disk(max_nodes))], &[]);
+        let size = pool.nodes.platform().class_size(NodeClass::Disk);
+        assert_eq!((size.nodes, size.node_capacity), (expected, Some(1 << 40)));
+        assert_eq!(pool.nodes.platform().max_nodes(), 0);
+    }
+}
+
+#[tokio::test]
 async fn configured_node_ignores_observations() {
     let pool = Pool::new(TIMING).await;
     let elsewhere = ObservedService {
         max_nodes: None,
+        capacity: None,
         class: NodeClass::Memory,
         url: "http://127.0.0.1:1".parse().unwrap(),
         ready: false,

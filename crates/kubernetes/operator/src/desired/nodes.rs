@@ -4,7 +4,7 @@ use infinicache_daemon::ByteSize;
 use infinicache_manifests::{PoolManifest, hosts, node::service, node_deployment::deployment};
 use infinicache_wire::{
     NodeClass,
-    cache_report::{MAX_NODES_ANNOTATION, NODE_LABEL},
+    cache_report::{CLASS_MAX_NODES_ANNOTATION, MAX_NODES_ANNOTATION, NODE_LABEL},
 };
 use kube::api::DynamicObject;
 use serde_json::{Value, json};
@@ -67,11 +67,13 @@ impl Desired<'_> {
             Runtime::Knative => json!(service(&pool, number)),
             Runtime::Pods => deployment(&pool, number),
         };
-        if class.is_memory() {
-            // Not in the template: a change there would restart the pod.
-            let max = pool.nodes.to_string();
-            document["metadata"]["annotations"][MAX_NODES_ANNOTATION] = json!(max);
-        }
+        let annotation = if class.is_memory() {
+            MAX_NODES_ANNOTATION
+        } else {
+            CLASS_MAX_NODES_ANNOTATION
+        };
+        // Not in the template: a change there would restart the pod.
+        document["metadata"]["annotations"][annotation] = json!(pool.nodes.to_string());
         let template = &mut document["spec"]["template"];
         self.schedule(&mut template["spec"], &self.cache.spec.nodes.scheduling);
         if self.cache.spec.nodes.is_preemptible() {

@@ -149,7 +149,7 @@ pub struct ClassStatus {
     pub name: String,
     /// Node counts
     pub nodes: NodeCounts,
-    /// Total capacity of the awake nodes
+    /// Capacity of all nodes that the class may have, including parity
     #[serde(skip_serializing_if = "Option::is_none")]
     pub capacity: Option<String>,
     /// Capacity used by values, including parity
@@ -227,13 +227,21 @@ pub struct FrontCounts {
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase", default)]
 pub struct CacheFigures {
-    /// Total capacity of the awake nodes
+    /// Capacity of all memory nodes that the cache may have, including parity
     #[serde(skip_serializing_if = "Option::is_none")]
     pub capacity: Option<String>,
 
-    /// Capacity used by values, including parity
+    /// Memory used by values, including parity
     #[serde(skip_serializing_if = "Option::is_none")]
     pub used: Option<String>,
+
+    /// Capacity of the memory nodes and of all other classes, including parity
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub total_capacity: Option<String>,
+
+    /// Capacity used by values in all classes, including parity
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub total_used: Option<String>,
 
     /// Size of the content that can be pinned, with all nodes awake on the hosts that are in use
     #[serde(skip_serializing_if = "Option::is_none")]

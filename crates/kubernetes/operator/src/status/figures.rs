@@ -27,8 +27,16 @@ const MAX_TRANSFERS: usize = 16;
 
 pub(super) fn figures(view: &View<'_>) -> CacheFigures {
     let now = Some(seconds(view.observed.at).to_string());
+    let others = other_classes(view);
+    let memory = capacity(view, NodeClass::Memory);
+    let capacities = others.iter().map(|class| capacity(view, *class));
     let unknown = CacheFigures {
-        classes: classes(view),
+        capacity: Some(size(memory)),
+        total_capacity: Some(size(capacities.fold(memory, u64::saturating_add))),
+        classes: others
+            .iter()
+            .map(|class| class_status(view, *class))
+            .collect(),
         preload: preload::progress(view.cache, view.observed),
         ..CacheFigures::default()
     };
@@ -38,6 +46,7 @@ pub(super) fn figures(view: &View<'_>) -> CacheFigures {
         let last = view.cache.status.as_ref().filter(|_| has_store);
         return CacheFigures {
             used: Some(size(0)),
+            total_used: Some(size(0)),
             objects: last.map_or(Some(0), |it| it.figures.objects),
             parked_objects: last.and_then(|it| it.figures.objects),
             parked: last.and_then(|it| it.figures.parked.clone()),
@@ -62,9 +71,12 @@ pub(super) fn figures(view: &View<'_>) -> CacheFigures {
     let survivable = (report.losses_survivable as usize).saturating_sub(leaving);
     // Proxies of 0.1.0 report parked values without their bytes.
     let has_parked_bytes = report.parked_bytes > 0 || report.parked_objects == 0;
+    let used_by_others = others.iter().map(|class| used(report, *class));
     CacheFigures {
-        capacity: Some(size(report.capacity_bytes)),
         used: Some(size(report.used_bytes)),
+        total_used: Some(size(
+            used_by_others.fold(report.used_bytes, u64::saturating_add),
+        )),
         pinnable: report.pinnable_bytes.map(size),
         objects: Some(rounded(report.objects)),
         parked_objects: has_store.then(|| rounded(report.parked_objects)),
@@ -131,29 +143,46 @@ pub(super) fn nodes(view: &View<'_>, class: NodeClass) -> NodeCounts {
 }
 
 /// Returns the classes other than memory, including those that are being removed.
-fn classes(view: &View<'_>) -> Vec<ClassStatus> {
+fn other_classes(view: &View<'_>) -> BTreeSet<NodeClass> {
     let existing = view.observed.nodes(&view.desired.names);
     let classes = existing
         .iter()
         .map(|it| it.class)
         .chain(view.desired.classes());
-    let classes: BTreeSet<_> = classes.filter(|it| !it.is_memory()).collect();
-    let status = |class: NodeClass| {
-        let bytes = view.observed.leader().map(|report| {
-            let nodes = report.nodes.iter();
-            let awake = nodes.filter(|it| it.class == class && it.member.is_some());
-            let capacity = awake.clone().map(|it| it.capacity).sum();
-            (size(capacity), size(awake.map(|it| it.used).sum()))
-        });
-        let (capacity, used) = bytes.unzip();
-        ClassStatus {
-            name: class.to_string(),
-            nodes: nodes(view, class),
-            capacity,
-            used,
-        }
-    };
-    classes.into_iter().map(status).collect()
+    classes.filter(|it| !it.is_memory()).collect()
+}
+
+fn class_status(view: &View<'_>, class: NodeClass) -> ClassStatus {
+    let report = view.observed.leader();
+    ClassStatus {
+        name: class.to_string(),
+        nodes: nodes(view, class),
+        capacity: Some(size(capacity(view, class))),
+        used: report.map(|report| size(used(report, class))),
+    }
+}
+
+/// Returns the capacity of `class` in bytes: what the leader knows of its nodes, and the spec's size for the rest.
+fn capacity(view: &View<'_>, class: NodeClass) -> u64 {
+    let nodes = view
+        .observed
+        .leader()
+        .into_iter()
+        .flat_map(|report| &report.nodes);
+    // Proxies before 0.6.0 report 0 for a node that has never run.
+    let known =
+        nodes.filter(|node| node.class == class && (node.member.is_some() || node.capacity > 0));
+    let pool = view.desired.pool(class);
+    let unknown = pool.nodes.saturating_sub(known.clone().count());
+    let configured = pool.capacity().0.saturating_mul(unknown as u64);
+    known
+        .map(|node| node.capacity)
+        .fold(configured, u64::saturating_add)
+}
+
+fn used(report: &CacheReport, class: NodeClass) -> u64 {
+    let nodes = report.nodes.iter().filter(|node| node.class == class);
+    nodes.map(|node| node.used).fold(0, u64::saturating_add)
 }
 
 fn unstamped(figures: &CacheFigures) -> CacheFigures {

@@ -166,7 +166,12 @@ fn full(view: &View<'_>, report: &CacheReport) -> Verdict {
         NodeClass::Memory if has_spare_nodes => {
             "more nodes were not ready in time; raise spec.nodes.min if this recurs".into()
         }
-        NodeClass::Memory => "raise spec.nodes.max to add capacity".into(),
+        NodeClass::Memory => {
+            format!(
+                "raise spec.{} to add capacity",
+                view.desired.count_field(class)
+            )
+        }
         NodeClass::Disk if view.cache.spec.disks.is_some() => {
             "raise spec.disks.capacity to add capacity".into()
         }

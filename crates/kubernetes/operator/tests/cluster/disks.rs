@@ -3,6 +3,7 @@
 use infinicache_erasure::Code;
 use infinicache_operator::{kinds::Kind, quantity};
 use infinicache_tiers::kept;
+use infinicache_wire::cache_report::{CLASS_MAX_NODES_ANNOTATION, MAX_NODES_ANNOTATION};
 use serde_json::{Value, json};
 
 use crate::{growth::serving, plain_pods::plain, world::World};
@@ -29,6 +30,11 @@ async fn capacity_determines_the_disk_nodes() {
         [&class["name"], &class["nodes"]["defined"]],
         [&json!("disk"), &json!(15)]
     );
+    // A proxy of 0.5.0 would take the other annotation for the number of memory nodes.
+    let node = world.object(Kind::DEPLOYMENT, "media-node-disk-0").unwrap();
+    let annotations = &node["metadata"]["annotations"];
+    assert_eq!(annotations[CLASS_MAX_NODES_ANNOTATION], "15");
+    assert!(annotations[MAX_NODES_ANNOTATION].is_null());
     let requests = &disk_pod(&world)["containers"][0]["resources"]["requests"];
     let bytes = |name| quantity::bytes(requests[name].as_str().unwrap()).unwrap();
     let room = kept::room(

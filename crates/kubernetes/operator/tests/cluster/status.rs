@@ -17,6 +17,24 @@ async fn condition_after(world: &World, report: Value, aspect: &str) -> [String;
 }
 
 #[tokio::test(start_paused = true)]
+async fn full_names_the_field_that_sizes_the_cache() {
+    let derived = json!({ "capacity": "1Gi", "nodes": { "max": null } });
+    for (spec, advice) in [
+        (json!({}), "raise spec.nodes.max"),
+        (derived, "raise spec.capacity"),
+    ] {
+        let world = serving(spec, 14).await;
+        world.report(
+            "media",
+            json!({ "last_eviction_seconds": 2, "wanted_nodes": 500 }),
+        );
+        world.reconcile("media").await.unwrap();
+        let [_, _, message] = world.condition("media", "Full").unwrap();
+        assert!(message.contains(advice), "{message}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn full_follows_evictions_not_usage() {
     let world = serving(json!({}), 14).await;
     for (report, expected) in [
@@ -160,6 +178,40 @@ async fn disk_class_has_its_own_counts_and_bytes() {
         ["disk", "6Gi", "300Gi"]
     );
     assert_eq!(disk["nodes"]["awake"], 3);
+    assert_eq!([&status["used"], &status["totalUsed"]], ["0", "6Gi"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn nodes_count_at_their_configured_size_until_they_report() {
+    let classes = json!([{ "name": "disk", "max": 3, "disk": "100Gi" }]);
+    let world = serving(json!({ "classes": classes }), 4).await;
+    let node = |number: u32, capacity: u64| {
+        json!({
+            "name": format!("media-node-disk-{number}"), "class": "disk", "state": "asleep",
+            "capacity": capacity, "used": 0, "chunks": 0,
+        })
+    };
+    for (nodes, disk, total) in [
+        // As a proxy of 0.5.0 reports nodes that have never run.
+        (json!([node(0, 0), node(1, 0)]), "300Gi", "311Gi"),
+        (
+            json!([node(0, 40 * GIB), node(1, 100 * GIB)]),
+            "240Gi",
+            "251Gi",
+        ),
+    ] {
+        world.report("media", json!({ "nodes": nodes }));
+        world.edit_cache("media", |cache| {
+            cache["status"]["figuresAt"] = json!("2020-01-01T00:00:00Z");
+        });
+        world.reconcile("media").await.unwrap();
+        let status = world.status("media");
+        assert_eq!(status["capacity"], "11Gi");
+        assert_eq!(
+            [&status["classes"][0]["capacity"], &status["totalCapacity"]],
+            [disk, total]
+        );
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -39,12 +39,18 @@ pub(crate) async fn run(cache: Cache, options: Arc<TierOptions>, backups: Option
 fn check_kept(cache: &Cache, was_overcommitted: bool) -> bool {
     let kept = cache.features.room.kept();
     if kept.is_overcommitted() && !was_overcommitted {
+        let promised = kept.reserved_bytes.saturating_add(kept.pinned_bytes);
         warn!(
             event = "kept_overcommitted",
             room = kept.room_bytes,
             quotas = kept.reserved_bytes,
             pinned = kept.pinned_bytes,
-            "pins and quotas with evict=never would not fit after the loss of nodes; add nodes, or writes will be refused early"
+            advice = cache
+                .features
+                .room
+                .advice()
+                .to_fit(promised.max(kept.used_bytes)),
+            "pins and quotas with evict=never would not fit after the loss of nodes; enlarge the cache, or writes will be refused early"
         );
     }
     kept.is_overcommitted()

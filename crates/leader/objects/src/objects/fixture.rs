@@ -35,7 +35,11 @@ impl OneNode {
 
     /// Like [`Self::new`], but writes wait for the pool to grow.
     pub async fn with_scale_up_wait(scale_up_wait: Duration) -> Self {
-        let pool = Pool::new(TIMING).await;
+        Self::on(Pool::new(TIMING).await, scale_up_wait).await
+    }
+
+    /// Like [`Self::with_scale_up_wait`], on a pool that the test has prepared.
+    pub(crate) async fn on(pool: Pool, scale_up_wait: Duration) -> Self {
         let member = pool.awake().await.id;
         let settings = ObjectSettings {
             code: code(),

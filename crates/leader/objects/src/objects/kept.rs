@@ -9,8 +9,8 @@ use std::{
 use infinicache_erasure::Code;
 use infinicache_host::boxed;
 use infinicache_keys::database::Database;
-use infinicache_pool::{Nodes, Usable};
-use infinicache_tiers::kept::{self, FREE_OVERHEAD_PERCENT, without_parity};
+use infinicache_pool::Nodes;
+use infinicache_tiers::kept::{self, FREE_OVERHEAD_PERCENT, RoomAdvice, without_parity};
 use infinicache_wire::{
     NodeClass, Version,
     cache_report::{KeptReport, KeptSize},
@@ -35,43 +35,74 @@ pub struct Room {
     pub(super) holders: ChunkHolders,
     /// The pool's full erasure code.
     pub(super) code: Code,
-    /// Node capacity in bytes to assume until a node reports its own.
+    /// Node capacity in bytes to assume if it is neither configured nor reported.
     pub(super) presumed_capacity: u64,
 }
 
 impl Room {
     /// Returns the capacity of all usable nodes of `class`, including those that are asleep. A node
-    /// that has never reported its capacity counts as `unknown` bytes.
+    /// whose capacity is neither configured nor reported counts as `unknown` bytes.
     pub fn class_capacity(&self, class: NodeClass, unknown: u64) -> u64 {
         self.node_capacities(class, unknown).into_iter().sum()
     }
 
-    fn node_capacities(&self, class: NodeClass, unknown: u64) -> Vec<u64> {
-        let capacity = |usable: Usable| {
-            let of_member = usable.member.map(|member| member.memory.capacity());
-            match of_member.unwrap_or(usable.capacity) {
-                0 => unknown,
-                known => known,
-            }
-        };
-        let usable = self.nodes.availability().usable_in(class);
-        usable.into_iter().map(capacity).collect()
+    /// Like [`Self::class_capacity`], once the class has grown to its maximum.
+    pub fn max_class_capacity(&self, class: NodeClass) -> u64 {
+        self.max_capacities(class).into_iter().sum()
     }
 
-    /// Returns the capacities of the nodes of `class`, and of those that the operator may still create.
+    fn node_capacities(&self, class: NodeClass, unknown: u64) -> Vec<u64> {
+        let usable = self.nodes.availability().usable_in(class);
+        let capacities = usable.iter().map(|node| node.capacity);
+        let estimate = match capacities.clone().flatten().min() {
+            // `unknown` is the size of a memory node, so a node of the same class is a better estimate.
+            Some(smallest) if !class.is_memory() => smallest,
+            _ => unknown,
+        };
+        capacities.map(|known| known.unwrap_or(estimate)).collect()
+    }
+
+    /// Returns the capacities of the usable nodes of `class`, and then of those that Kubernetes has yet to provide.
     pub(super) fn max_capacities(&self, class: NodeClass) -> Vec<u64> {
-        let presumed = self.presumed_capacity;
-        let mut nodes = self.node_capacities(class, presumed);
-        if class.is_memory() {
-            let uncreated = self
-                .nodes
-                .platform()
-                .max_nodes()
-                .saturating_sub(nodes.len());
-            let each = nodes.first().copied().unwrap_or(presumed);
-            nodes.extend(iter::repeat_n(each, uncreated));
-        }
+        let size = self.nodes.platform().class_size(class);
+        let mut nodes = self.node_capacities(class, self.presumed_capacity);
+        // A new disk node may get a file system that is as short of space as that of another.
+        let reported = if class.is_memory() {
+            nodes.first()
+        } else {
+            nodes.iter().min()
+        };
+        let each = reported
+            .copied()
+            .or(size.node_capacity)
+            .unwrap_or(self.presumed_capacity);
+        nodes.extend(iter::repeat_n(each, size.nodes.saturating_sub(nodes.len())));
         nodes
+    }
+
+    /// Returns the way to give the cache more room.
+    pub fn advice(&self) -> RoomAdvice {
+        let classes = self.placement.classes();
+        let mut is_short = false;
+        let mut configured_room = 0;
+        for &class in &classes {
+            let mut capacities = self.max_capacities(class);
+            if !class.is_memory() {
+                let usable = self.nodes.availability().usable_in(class);
+                if let Some(size) = usable
+                    .iter()
+                    .filter_map(|node| node.configured_capacity)
+                    .min()
+                {
+                    for capacity in capacities.iter_mut().filter(|capacity| **capacity < size) {
+                        is_short = true;
+                        *capacity = size;
+                    }
+                }
+            }
+            configured_room += kept::room(capacities, self.placement.grown_code(self.code, class));
+        }
+        RoomAdvice::new(classes, is_short.then_some(configured_room))
     }
 
     /// Returns how many bytes of values like `key` with `size` bytes the current nodes can hold.
@@ -231,5 +262,54 @@ impl Room {
     /// Returns the time since a value was last evicted or parked for lack of space.
     pub fn since_last_eviction(&self) -> Option<Duration> {
         self.reservations.since_last_eviction()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use infinicache_platform::{Observation, ObservedService};
+    use infinicache_pool::fixture::{Pool, TIMING};
+
+    use super::*;
+    use crate::objects::fixture::OneNode;
+
+    const GIB: u64 = 1 << 30;
+
+    /// Lets the pool discover two of at most four disk nodes of 10 GiB. Only the one named `n` is ready.
+    fn observe_disks(pool: &Pool, names: [&str; 2]) {
+        let service = |name: &str| ObservedService {
+            url: pool.url.clone(),
+            class: NodeClass::Disk,
+            ready: name == "n",
+            max_nodes: Some(4),
+            capacity: Some(10 * GIB),
+        };
+        pool.nodes.observer().observe(Observation {
+            services: names.map(|name| (name.to_owned(), service(name))).into(),
+            ..Observation::default()
+        });
+    }
+
+    #[tokio::test]
+    async fn disks_count_before_they_exist_or_are_ready() {
+        let node = OneNode::new().await;
+        let room = &node.cache.shared.room;
+        let in_memory = room.kept().room_bytes;
+        observe_disks(&node.pool, ["a", "b"]);
+        let on_disks = kept::room(vec![10 * GIB; 4], room.code);
+        assert_eq!(room.kept().room_bytes, in_memory + on_disks);
+        assert_eq!(room.advice(), RoomAdvice::new([NodeClass::Disk], None));
+    }
+
+    #[tokio::test]
+    async fn smaller_report_limits_the_room_and_changes_the_advice() {
+        let pool = Pool::start(TIMING, false).await;
+        observe_disks(&pool, ["n", "other"]);
+        // The scripted node reports 1 GiB.
+        let node = OneNode::on(pool, Duration::ZERO).await;
+        let room = &node.cache.shared.room;
+        assert_eq!(room.kept().room_bytes, kept::room(vec![GIB; 4], room.code));
+        let configured = kept::room(vec![10 * GIB; 4], room.code);
+        assert_eq!(room.advice().configured_room, Some(configured));
     }
 }

@@ -582,10 +582,7 @@ impl Placement {
     /// Describes a node for the placement algorithm, which prefers lower ranks.
     fn candidate(&self, usable: &Usable) -> Candidate {
         let Some(member) = &usable.member else {
-            let free = match usable.capacity {
-                0 => self.policy.presumed_capacity,
-                known => known,
-            };
+            let free = usable.capacity.unwrap_or(self.policy.presumed_capacity);
             // A node that may never wake must not be chosen for its last known host or zone.
             let site = if usable.doubtful {
                 Site::default()

@@ -145,6 +145,7 @@ impl RedisObserver {
             used_bytes: usage.used_bytes,
             capacity_bytes: usage.capacity_bytes,
             max_content_bytes: self.cache.room().max_room(),
+            configured_room_bytes: self.cache.room().advice().configured_room,
             resident_bytes: memory::resident_bytes(),
             nodes: usage
                 .nodes

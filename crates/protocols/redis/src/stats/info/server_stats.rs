@@ -39,6 +39,8 @@ pub(crate) struct ServerStats {
     pub(crate) capacity_bytes: u64,
     /// Bytes of large values that fit once the pool has grown to its maximum.
     pub(crate) max_content_bytes: u64,
+    /// Bytes that could be pinned with the configured sizes, if disk nodes have reported less.
+    pub(crate) configured_room_bytes: Option<u64>,
     /// Resident set size of this process.
     pub(crate) resident_bytes: u64,
     /// Number of nodes in each state, by the pool's name for the state.

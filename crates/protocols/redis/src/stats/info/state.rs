@@ -192,6 +192,9 @@ pub(super) fn tiers(report: &InfoReport<'_>, lines: &mut Lines) {
     }
     lines.put("parked_keys", stats.parked);
     lines.put("max_content_bytes", stats.max_content_bytes);
+    if let Some(bytes) = stats.configured_room_bytes {
+        lines.put("configured_room_bytes", bytes);
+    }
     let origins = &stats.origins;
     for (name, count) in [
         ("hot_cache_bytes", stats.hot_cache.bytes),
