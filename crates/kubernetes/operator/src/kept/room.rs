@@ -140,15 +140,12 @@ fn add_room(total: &mut KeptSize, mut capacities: Vec<u64>, code: Code) {
 /// Returns the capacity that the template of a node gives it.
 fn capacity_of(node: &DynamicObject) -> Option<u64> {
     let container = &node.data["spec"]["template"]["spec"]["containers"][0];
-    let bytes = |section: &str, resource: &str| {
-        quantity::bytes(container["resources"][section][resource].as_str()?)
-    };
     let mut variables = container["env"].as_array().into_iter().flatten();
-    if variables.any(|variable| variable["name"] == "INFINICACHE_NODE_DISK") {
-        bytes("requests", "ephemeral-storage")
-    } else {
-        bytes("limits", "memory").map(capacity_within)
+    // Only a node on the kubelet's disk also has a request for its size.
+    if let Some(disk) = variables.find(|variable| variable["name"] == "INFINICACHE_NODE_DISK") {
+        return quantity::bytes(disk["value"].as_str()?);
     }
+    quantity::bytes(container["resources"]["limits"]["memory"].as_str()?).map(capacity_within)
 }
 
 /// Returns the limit on the number of memory nodes when `node` was last updated.

@@ -6,7 +6,11 @@ use infinicache_tiers::kept;
 use infinicache_wire::cache_report::{CLASS_MAX_NODES_ANNOTATION, MAX_NODES_ANNOTATION};
 use serde_json::{Value, json};
 
-use crate::{growth::serving, plain_pods::plain, world::World};
+use crate::{
+    growth::{GIB, serving},
+    plain_pods::plain,
+    world::World,
+};
 
 fn disk_pod(world: &World) -> Value {
     world.template(Kind::DEPLOYMENT, "media-node-disk-0")["spec"].take()
@@ -109,4 +113,26 @@ async fn status_names_a_failing_disk() {
     let [status, reason, message] = world.condition("media", "Degraded").unwrap();
     assert_eq!([status, reason], ["True", "DisksFailing"]);
     assert!(message.ends_with("media-node-disk-2"), "{message}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn disks_of_any_kind_do_not_shrink_below_what_is_pinned() {
+    // Both capacities get the same number of nodes, so only their size shows the shortage.
+    for (field, value) in [
+        ("demoteAfter", "5m"),
+        ("hostPath", "/mnt/nvme"),
+        ("storageClassName", "nvme"),
+    ] {
+        let spec = |capacity| plain(json!({ "disks": { "capacity": capacity, field: value } }));
+        let world = serving(spec("600Gi"), 2).await;
+        let size =
+            json!({ "bytes": 500 * GIB, "chunk_bytes": 750 * GIB, "largest_chunk_bytes": 1 << 20 });
+        let kept = json!({ "pinned_bytes": 500 * GIB, "used_bytes": 500 * GIB });
+        world.report("media", json!({ "kept_size": size, "kept": kept }));
+        world.write("media", spec("100Gi"));
+        world.run("media", 3, 1).await;
+        let [_, reason, message] = world.condition("media", "Stalled").unwrap();
+        assert_eq!(reason, "WouldLoseData", "{field}: {message}");
+        assert!(message.contains("disks.capacity"), "{field}: {message}");
+    }
 }
