@@ -8,7 +8,11 @@ use infinicache_daemon::{ByteSize, SecretSource, memory, parse_duration};
 use infinicache_wire::footprint::NODE_OVERHEAD as OVERHEAD;
 pub use infinicache_wire::footprint::capacity_within;
 
-use crate::{disk::Disk, store::Limits};
+use crate::{
+    device::{Device, FileDevice},
+    disk::Disk,
+    store::Limits,
+};
 
 /// An infinicache cache node. Stores chunks for the proxy that wakes it.
 #[derive(Clone, Debug, Parser)]
@@ -77,6 +81,10 @@ pub struct Config {
         value_name = "BYTES"
     )]
     pub disk: Option<ByteSize>,
+
+    /// The file to use instead of one in `directory`, for simulations.
+    #[arg(skip)]
+    pub device: Option<Arc<dyn Device>>,
 
     /// A limit on clients instead of the one that follows from the resources, for simulations.
     #[arg(skip)]
@@ -196,7 +204,7 @@ impl Config {
 
     /// Creates the node's data file, if a disk is configured.
     pub(crate) fn open_disk(&self) -> anyhow::Result<Option<Arc<Disk>>> {
-        let (Some(directory), Some(disk)) = (&self.directory, self.disk) else {
+        let Some(disk) = self.disk else {
             return Ok(None);
         };
         let (memory, least) = (
@@ -207,9 +215,16 @@ impl Config {
             memory >= least.0,
             "--disk {disk} requires at least {least} of memory"
         );
-        let file = tempfile::tempfile_in(directory)
-            .with_context(|| format!("cannot write to {}", directory.display()))?;
-        Ok(Some(Disk::new(file, disk.0, memory)))
+        let device = match (&self.device, &self.directory) {
+            (Some(device), _) => device.clone(),
+            (None, Some(directory)) => {
+                let file = tempfile::tempfile_in(directory)
+                    .with_context(|| format!("cannot write to {}", directory.display()))?;
+                Arc::new(FileDevice::new(file))
+            }
+            (None, None) => anyhow::bail!("--disk {disk} requires --directory"),
+        };
+        Ok(Some(Disk::new(device, disk.0, memory)))
     }
 
     /// Returns the memory capacity in bytes, given the container's memory limit.

@@ -8,14 +8,13 @@
 //! one read of each unit.
 
 mod block;
+pub mod device;
 mod extents;
 
 use std::{
     collections::VecDeque,
-    fs::File,
     io::{self, IoSliceMut},
     ops::Range,
-    os::unix::fs::FileExt,
     sync::Arc,
     time::Duration,
 };
@@ -25,7 +24,7 @@ use futures_util::{
     FutureExt,
     future::{Shared, WeakShared},
 };
-use infinicache_host::{clock, task};
+use infinicache_host::clock;
 use infinicache_wire::{ChunkId, checksum};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
@@ -33,6 +32,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 pub(crate) use self::block::allocate_aligned;
 use self::{
     block::{ALIGNMENT, Block, padding},
+    device::{Access, Device},
     extents::FreeExtents,
 };
 
@@ -53,7 +53,7 @@ type Reading = oneshot::Receiver<ReadResult>;
 pub(crate) struct Disk {
     /// The node's memory capacity in bytes.
     pub(crate) memory: u64,
-    file: File,
+    device: Arc<dyn Device>,
     free: Mutex<FreeExtents>,
     threads: Arc<Semaphore>,
     /// Limits the bytes waiting to be written. `read_buffers` does so for bytes waiting to be sent.
@@ -94,15 +94,12 @@ struct ReadBuffer {
 }
 
 impl Disk {
-    /// Creates a disk for `capacity` bytes in `file`. Its buffers take half of `memory`.
-    pub(crate) fn new(file: File, capacity: u64, memory: u64) -> Arc<Self> {
-        // A file system that refuses this goes through the page cache, which the kernel reclaims.
-        #[cfg(target_os = "linux")]
-        let _ = rustix::fs::fcntl_setfl(&file, rustix::fs::OFlags::DIRECT);
+    /// Creates a disk for `capacity` bytes on `device`. Its buffers take half of `memory`.
+    pub(crate) fn new(device: Arc<dyn Device>, capacity: u64, memory: u64) -> Arc<Self> {
         let bytes = |part: u64| Arc::new(Semaphore::new((memory / part).min(1 << 30) as usize));
         Arc::new(Self {
             memory,
-            file,
+            device,
             free: Mutex::new(FreeExtents::new(capacity)),
             threads: Arc::new(Semaphore::new(THREADS)),
             write_buffers: bytes(4),
@@ -158,11 +155,14 @@ impl Disk {
         };
         let writing = async {
             let thread = self.threads.clone().acquire_owned().await;
+            let (sender, written) = oneshot::channel();
+            let access = Access::Write(bytes.len());
             let work = move || {
                 let _thread = thread;
-                unit.write_blocking(&bytes).map(|()| unit)
+                let _ = sender.send(unit.write_blocking(&bytes).map(|()| unit));
             };
-            task::spawn_blocking(work).await?
+            self.device.dispatch(access, Box::new(work));
+            written.await.map_err(io::Error::other)?
         };
         let written = clock::within(IO_TIMEOUT, writing).await;
         written.ok_or(io::ErrorKind::TimedOut)?
@@ -205,13 +205,15 @@ impl Disk {
         units.retain(|it| it.number == first || !it.unit.was_read_recently());
         let (senders, mut readings): (Vec<_>, Vec<_>) =
             units.iter().map(|it| self.begin_read(&it.unit)).unzip();
-        task::spawn_blocking(move || {
+        let access = Access::Read(units.iter().map(|it| it.unit.length).sum());
+        let work = move || {
             let _thread = thread;
             for (sender, result) in senders.into_iter().zip(read_blocking(&units)) {
                 // Nobody may have asked for it.
                 let _ = sender.send(result);
             }
-        });
+        };
+        self.device.dispatch(access, Box::new(work));
         readings.swap_remove(0)
     }
 
@@ -248,7 +250,7 @@ pub(crate) fn read_blocking(units: &[WantedUnit]) -> Vec<ReadResult> {
         }
     }
     let outcome = runs.into_iter().try_for_each(|(run, mut parts)| {
-        let read = rustix::io::preadv(&units[0].unit.disk.file, &mut parts, run.start)?;
+        let read = units[0].unit.disk.device.read_at(&mut parts, run.start)?;
         let is_complete = read as u64 == run.end - run.start;
         is_complete
             .then_some(())
@@ -290,7 +292,7 @@ impl DiskUnit {
         for extent in &self.extents {
             let part;
             (part, rest) = rest.split_at((extent.end - extent.start) as usize);
-            self.disk.file.write_all_at(part, extent.start)?;
+            self.disk.device.write_at(part, extent.start)?;
         }
         Ok(())
     }

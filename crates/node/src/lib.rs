@@ -82,5 +82,6 @@ mod tokens;
 mod transfer;
 
 pub use config::Config;
+pub use disk::device;
 pub use local_link::LocalLink;
 pub use node::{Node, run, run_process, warn_of_large_pages};

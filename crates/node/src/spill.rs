@@ -151,7 +151,7 @@ mod tests {
     use infinicache_wire::{InstanceId, Secret, WriteId, checksum};
 
     use super::*;
-    use crate::{instance::Identity, service::Service, store::Limits};
+    use crate::{device::FileDevice, instance::Identity, service::Service, store::Limits};
 
     const CAPACITY: u64 = 1 << 20;
 
@@ -188,7 +188,8 @@ mod tests {
                 pending_timeout,
                 dead_timeout,
             });
-            let disk = Disk::new(file.try_clone().unwrap(), CAPACITY, 2 << 20);
+            let device = Arc::new(FileDevice::new(file.try_clone().unwrap()));
+            let disk = Disk::new(device, CAPACITY, 2 << 20);
             let instance = Instance::new(identity, service, Some(disk.clone()));
             Self(Arc::new(instance), disk)
         }

@@ -53,7 +53,7 @@ mod write_back;
 use std::sync::Arc;
 
 pub(crate) use self::{
-    hosts::{Outcome, eventually, kill_host, report, send},
+    hosts::{Outcome, eventually, kill_host, metric, report, send},
     stage::pause,
 };
 use crate::{
@@ -159,6 +159,7 @@ pub(crate) fn swarm(directed: Directed) -> Swarm {
             drain: "60s",
             ..small((3, 1, 2))
         },
+        Directed::FullDisks | Directed::DamagedDisks => crate::disks::swarm(),
         _ if directed.writes_back() => write_back::swarm(directed),
         _ => small((5, 1, 1)),
     }
@@ -272,6 +273,7 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::LapsedClaim => hosts::play(world, backlog_leaders::claim(world.clone())).await,
         Directed::LateWrite => hosts::play(world, backlog_leaders::late_write(world.clone())).await,
         Directed::BacklogOnHosts => hosts::play(world, write_back::lost_host(world.clone())).await,
+        Directed::FullDisks | Directed::DamagedDisks => crate::disks::play(world).await,
         Directed::Flush => internal_objects::flush(world).await,
         Directed::FullStore => store::full_store(world).await,
         Directed::ConditionalWrites => gateway::conditional_writes(world).await,

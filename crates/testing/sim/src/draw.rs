@@ -39,6 +39,12 @@ impl<T: Copy> Weighted<T> {
         Self(drawn)
     }
 
+    /// Adds an option.
+    pub(crate) fn with(mut self, option: T, weight: u64) -> Self {
+        self.0.push((option, weight));
+        self
+    }
+
     /// Returns a random option.
     pub(crate) fn pick(&self) -> T {
         let all: u64 = self.0.iter().map(|(_, weight)| weight).sum();

@@ -67,6 +67,7 @@ pub(crate) async fn strike(world: &Arc<World>) {
         FaultKind::Split => split(world),
         FaultKind::Run => inject_proxy_fault(world),
         FaultKind::Nodes => inject_node_faults(world).await,
+        FaultKind::Disks => inject_disk_fault(world),
         FaultKind::Idle => idle(world).await,
         FaultKind::Halves => alternate_halves(world).await,
     }
@@ -92,6 +93,15 @@ pub(crate) async fn until_healthy(world: &Arc<World>) {
     };
     if timeout(RECOVERY, settling).await.is_err() {
         world.violation(format!("no progress: {}", why.unwrap_or_default()));
+    }
+}
+
+/// Any number of disks may refuse or hang. Damage is beyond the tolerance, because nobody knows when it is repaired.
+fn inject_disk_fault(world: &World) {
+    if world.faults != Faults::Within && chance(40) {
+        world.drives.damage(world.drives.count());
+    } else {
+        world.drives.obstruct();
     }
 }
 
@@ -431,6 +441,7 @@ pub(crate) fn heal(world: &Arc<World>) {
     world.state().cuts.clear();
     network::heal_network();
     world.witness.mend();
+    world.drives.mend();
     if let Some(bucket) = &world.bucket {
         bucket.state().faults = 0;
     }

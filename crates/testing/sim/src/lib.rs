@@ -9,12 +9,14 @@
 //! - `scenario` describes what to simulate, and `rules` lists the protocol rules.
 //! - `world` holds the processes, and `platform` starts them as Kubernetes would.
 //! - `witness`, `bucket` and `origin` simulate the witness, the backing store and an origin.
+//! - `drives` simulates the disks of disk nodes, and their faults.
 //! - `writable_origin` is the origin of buckets that are written.
 //! - `swarm` derives the pool's shape and the mix of commands and faults from the seed.
 //! - `clients` sends commands, and `faults` injects faults.
 //! - `values` generates the bytes of values, and `attributes` writes and checks their attributes.
 //! - `s3` sends commands as S3 requests, and `mirror` makes the page requests of a mirror.
 //! - `saves` has the random scenarios of write-back and write-through, with their own checks.
+//! - `disks` has the random scenarios of full and damaged disks, with their own checks.
 //! - `directed` has scripted scenarios for specific histories.
 //! - [`scale`] measures large clusters with limited links instead, without faults.
 //! - `history` checks the replies, and `etags` the ETags in them.
@@ -30,7 +32,9 @@ mod bucket;
 mod clients;
 mod decisions;
 mod directed;
+mod disks;
 mod draw;
+mod drives;
 mod etags;
 mod faults;
 mod history;

@@ -1,7 +1,7 @@
 //! Captures the programs' log events, and derives from them which values may have disappeared.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fmt::{self, Write},
     sync::{
         Arc, Mutex, MutexGuard,
@@ -47,6 +47,8 @@ struct Inner {
     lines: Mutex<Vec<String>>,
     history: Mutex<History>,
     reports: Mutex<Vec<(Millis, Report)>>,
+    /// The time at which each key last lost its value or its unflushed write.
+    losses: Mutex<BTreeMap<String, Millis>>,
     /// The proxies, or the terms of replicas, that have learned of a newer leader.
     fenced: Mutex<Vec<Process>>,
     /// Proxies whose members all became unresponsive, and that have had no members since.
@@ -69,6 +71,7 @@ impl Log {
             lines: Mutex::default(),
             history: Mutex::default(),
             reports: Mutex::default(),
+            losses: Mutex::default(),
             fenced: Mutex::default(),
             log_readers: Mutex::default(),
             memberless: Mutex::default(),
@@ -82,6 +85,10 @@ impl Log {
 
     pub(crate) fn reports(&self) -> MutexGuard<'_, Vec<(Millis, Report)>> {
         self.0.reports.lock().expect("lock is not poisoned")
+    }
+
+    pub(crate) fn losses(&self) -> MutexGuard<'_, BTreeMap<String, Millis>> {
+        self.0.losses.lock().expect("lock is not poisoned")
     }
 
     pub(crate) fn take(&self) -> Vec<String> {
@@ -130,11 +137,17 @@ impl Log {
         let mut history = self.history();
         let report = |report| self.reports().push((now(), report));
         match line.field("event") {
-            "write_back_lost" => report(Report::Lost(line.field("key").into())),
+            "write_back_lost" => {
+                self.losses().insert(line.field("key").into(), now());
+                report(Report::Lost(line.field("key").into()));
+            }
             "write_back_abandoned" => report(Report::GivenUp(line.field("key").into())),
             "claim_unrecorded" => report(Report::Unrecorded(line.field("key").into())),
             "value_removed" => {
                 let reason = line.field("reason");
+                if reason == "lost" {
+                    self.losses().insert(line.field("key").into(), now());
+                }
                 // A removal that a client requested is covered by the reply to that client.
                 if !matches!(reason, "deleted" | "replaced" | "parked" | "migrated")
                     && let Some(key) = key_of(line.field("key"))

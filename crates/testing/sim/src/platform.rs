@@ -1,6 +1,6 @@
 //! Simulates Kubernetes and Knative: starts proxy and node processes, and routes wakes to nodes.
 
-use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use clap::Parser;
 use infinicache_engine::Budget;
@@ -140,10 +140,8 @@ pub(crate) fn start_node(world: &Arc<World>, name: usize) -> Instance {
         config.max_clients = Some(2);
     }
     if world.swarm.has_disk(name) {
-        // This uses a real file, whose I/O takes no virtual time. Direct I/O on a disk would take real time.
-        let in_memory = Some(PathBuf::from("/dev/shm")).filter(|path| path.is_dir());
-        config.directory = Some(in_memory.unwrap_or_else(std::env::temp_dir));
-        config.disk = "4MiB".parse().ok();
+        config.device = Some(world.drives.create_file(name));
+        config.disk = format!("{}B", world.swarm.node_disk).parse().ok();
         config.memory = config.disk.map(memory_for_disk);
     }
     let (world, ending) = (world.clone(), instance.clone());
@@ -271,9 +269,10 @@ pub(crate) fn start_proxy(world: &Arc<World>) -> Run {
     let origin = world.writable_origin.as_ref().map_or(String::new(), |it| {
         format!("=s3://origin,write=back{}", it.state().settings)
     });
-    let mut gateway_flags = match &world.plan {
-        Some(plan) => plan.flags(),
-        None => vec![format!("--bucket={BUCKET}{origin}")],
+    let mut gateway_flags = match (&world.plan, &world.disk_plan) {
+        (Some(plan), _) => plan.flags(),
+        (None, Some(plan)) => plan.flags(),
+        (None, None) => vec![format!("--bucket={BUCKET}{origin}")],
     };
     gateway_flags.push(format!("--s3-port={S3}"));
     let gateway_flags = gateway_flags.into_iter().filter(|_| world.has_gateway);
@@ -281,7 +280,8 @@ pub(crate) fn start_proxy(world: &Arc<World>) -> Run {
     let mut options = ProxyFlags::parse_from(flags).options;
     if world.has_gateway {
         options.proxy.gateway.s3.min_part_bytes = 1;
-        options.proxy.tiers.page_bytes = Some(crate::origin::PAGE_BYTES);
+        let of_plan = world.disk_plan.as_ref().map(|plan| plan.page_bytes);
+        options.proxy.tiers.page_bytes = of_plan.or(Some(crate::origin::PAGE_BYTES));
     }
     let mut observations = world.state().observation.subscribe();
     if !observations.borrow().pods.is_empty() {

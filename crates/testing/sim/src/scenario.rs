@@ -421,6 +421,10 @@ pub enum Directed {
     SuppliedPages,
     /// A mirror's pages are lost and fetched again while a reader has their earlier declaration.
     RefetchedPages,
+    /// Any number of disks fill up, fail writes and hang, at random, under all kinds of clients.
+    FullDisks,
+    /// Like `FullDisks`, but disks also fail reads, and return other bytes.
+    DamagedDisks,
 }
 
 impl Directed {
@@ -529,6 +533,8 @@ impl Directed {
         Self::LostExtent,
         Self::SuppliedPages,
         Self::RefetchedPages,
+        Self::FullDisks,
+        Self::DamagedDisks,
     ];
 
     /// Returns whether the bucket of this scenario is written back.
@@ -558,6 +564,8 @@ impl Directed {
                 | Self::LapsedClaim
                 | Self::LateWrite
                 | Self::IdleBacklog
+                | Self::FullDisks
+                | Self::DamagedDisks
         )
     }
 
@@ -616,6 +624,8 @@ impl Directed {
             | Self::DeadHost
             | Self::NoQuorum
             | Self::WriteBack
+            | Self::FullDisks
+            | Self::DamagedDisks
             | Self::Uncommitted => 2,
             _ => 1,
         }
@@ -678,6 +688,8 @@ impl Directed {
             | Self::LapsedClaim
             | Self::LateWrite
             | Self::IdleBacklog
+            | Self::FullDisks
+            | Self::DamagedDisks
             | Self::Uncommitted => Faults::Within,
             // These scenarios depend on an order of events that long random delays would break.
             Self::Overtaken

@@ -32,6 +32,8 @@ pub(crate) struct Swarm {
     pub(crate) names: usize,
     /// Number of nodes of the class `disk`. They have the highest indexes.
     pub(crate) disks: usize,
+    /// Capacity of each disk node, in bytes.
+    pub(crate) node_disk: u64,
     /// One letter for the host of each node, repeated as needed, or empty if the hosts are unknown.
     pub(crate) hosts: &'static str,
     /// Data and parity chunks of large values.
@@ -132,6 +134,8 @@ pub(crate) enum FaultKind {
     Split,
     Run,
     Nodes,
+    /// Disks fill up, fail or hang.
+    Disks,
     /// All nodes are terminated, and the proxy freezes.
     Idle,
     /// Successive leaders reach opposite halves of the nodes, and the witness fails.
@@ -174,6 +178,7 @@ impl Swarm {
         Self {
             names,
             disks: 0,
+            node_disk: 4 << 20,
             hosts: "",
             data,
             parity,
@@ -247,7 +252,7 @@ impl Swarm {
         }
     }
 
-    /// Adds disk nodes, and shrinks node memory so that values migrate.
+    /// Adds disk nodes and their faults, and shrinks node memory so that values migrate.
     pub(crate) fn with_classes(self) -> Self {
         let disks = range(self.parity as u64 + 2, 8) as usize;
         let node_memory = match self.theme {
@@ -257,6 +262,7 @@ impl Swarm {
         Self {
             names: self.names + disks,
             disks,
+            strikes: self.strikes.with(FaultKind::Disks, one_of(&[0, 4, 20])),
             sizes: Weighted::new(&[(Size::Small, 4), (Size::Medium, 15), (Size::Large, 1)]),
             pause: self.pause.max(2_500),
             node_memory,
@@ -358,6 +364,7 @@ impl Swarm {
         Self {
             names,
             disks: 0,
+            node_disk: 4 << 20,
             hosts: "",
             data,
             parity,

@@ -27,10 +27,14 @@ pub(crate) fn length_of(id: u64) -> usize {
 
 /// Generates the value with this ID. It starts with the ID.
 pub(crate) fn bytes_of(id: u64) -> Vec<u8> {
+    stamped(id, length_of(id))
+}
+
+/// Generates `length` bytes that start with `id`, and differ from those of any other ID in each stamp.
+pub(crate) fn stamped(id: u64, length: usize) -> Vec<u8> {
     let block: Vec<u8> = (0..=u8::MAX)
         .map(|at| (id as u8).wrapping_mul(31).wrapping_add(at.wrapping_mul(7)))
         .collect();
-    let length = length_of(id);
     let mut bytes = block.repeat(length / block.len() + 1);
     for at in (0..length).step_by(STAMP_INTERVAL) {
         let stamp = (at as u64) << ID_BITS | id;

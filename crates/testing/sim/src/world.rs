@@ -18,7 +18,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     bucket::SimulatedBucket,
+    disks,
     draw::chance,
+    drives::Drives,
     etags::Etags,
     history::{BUCKET, History, Millis, name},
     log::{Log, Report},
@@ -138,6 +140,9 @@ pub(crate) struct World {
     pub(crate) writable_origin: Option<Arc<WritableOrigin>>,
     /// The configuration of a scenario with saves.
     pub(crate) plan: Option<Plan>,
+    /// The configuration of a scenario with failing disks.
+    pub(crate) disk_plan: Option<disks::Plan>,
+    pub(crate) drives: Drives,
     /// True once fault injection has ended.
     pub(crate) is_calm: AtomicBool,
     log: Log,
@@ -174,6 +179,10 @@ impl World {
             },
             writable_origin: writes_back.then(|| Arc::new(WritableOrigin::new())),
             plan: scenario.saves.map(Plan::draw),
+            disk_plan: scenario
+                .directed
+                .and_then(|it| disks::Plan::draw(it, &swarm)),
+            drives: Drives::draw(&swarm),
             swarm,
             replicas: scenario.replicas,
             has_halves: scenario.has_halves,
@@ -191,7 +200,9 @@ impl World {
     /// Returns the length of the fault phase. It is longer with tiers, because values take seconds
     /// to move between them, and with halves, because each fault includes several elections.
     pub(crate) fn fault_phase(&self) -> Millis {
-        if self.bucket.is_some() || self.swarm.disks > 0 || self.has_halves {
+        if self.disk_plan.is_some() {
+            40_000
+        } else if self.bucket.is_some() || self.swarm.disks > 0 || self.has_halves {
             75_000
         } else {
             25_000
@@ -231,6 +242,11 @@ impl World {
     /// Returns what the proxies have logged about their backlogs, and when.
     pub(crate) fn reports(&self) -> Vec<(Millis, Report)> {
         self.log.reports().clone()
+    }
+
+    /// Returns whether a proxy has reported the loss of the value of `key` at `since` or later.
+    pub(crate) fn was_lost(&self, key: &str, since: Millis) -> bool {
+        self.log.losses().get(key).is_some_and(|at| *at >= since)
     }
 
     /// Returns whether a proxy knows of a newer leader.

@@ -45,6 +45,12 @@ const GATEWAY_SEEDS: Seeds = Seeds { short: 1, full: 30 };
 /// Seeds per kind of faults and number of replicas, with saves.
 const SAVE_SEEDS: Seeds = Seeds { short: 1, full: 30 };
 
+/// Seeds per kind of faults of disks. The first ones also run with the directed scenarios.
+const DISK_SEEDS: Seeds = Seeds {
+    short: 3,
+    full: 100,
+};
+
 /// Seeds per directed scenario. Some scenarios reach a fail point with only half of their seeds.
 const DIRECTED_SEEDS: Seeds = Seeds { short: 1, full: 16 };
 
@@ -364,6 +370,27 @@ fn saves_that_are_lost_are_reported() {
     while !sum.served.contains_key("reported loss") {
         let offset = spare.next().expect("some seed loses a save");
         sum.count(&search_from(first_seed() + offset, 1, &scenario));
+    }
+}
+
+#[test]
+#[ignore = "slow unless optimized: `just test-full` runs it"]
+fn full_and_damaged_disks_lose_only_what_is_reported() {
+    let count = DISK_SEEDS.count();
+    for (world, events) in [
+        (Directed::FullDisks, &["value on disk", "refused write"][..]),
+        (
+            Directed::DamagedDisks,
+            &["lost value", "lost save", "read in an outage"],
+        ),
+    ] {
+        let sum = search_or_panic(count, &Scenario::directed(world));
+        for event in events {
+            assert!(
+                count < DISK_SEEDS.full || sum.served.contains_key(event),
+                "no {event}: {sum:?}"
+            );
+        }
     }
 }
 

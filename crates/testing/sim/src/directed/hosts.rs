@@ -364,7 +364,7 @@ pub(crate) async fn report(world: &World) -> Outcome<CacheReport> {
     serde_json::from_str(body).map_err(|it| it.to_string())
 }
 
-pub(super) async fn metric(world: &World, name: &str) -> Outcome<u64> {
+pub(crate) async fn metric(world: &World, name: &str) -> Outcome<u64> {
     let run = audit::leader(world).await.ok_or("there is no leader")?;
     let metrics = pages::metrics(run.admin())
         .await

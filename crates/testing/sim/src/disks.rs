@@ -1,0 +1,78 @@
+//! Random scenarios in which disks fill up, fail and hang while no process does.
+//!
+//! A loss then has no excuse but damage, so the checks can be exact. Clients write values that are never evicted, save
+//! to a write-back bucket and read an origin, by all protocols and through both proxies.
+//!
+//! - `plan` derives the configuration from the seed.
+//! - `client` writes and reads a key in a random way.
+//! - `workload` sends the requests, and checks each reply.
+//! - `verdict` checks the cache once the faults have ended.
+
+mod client;
+mod plan;
+mod verdict;
+mod workload;
+
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use infinicache_host::task;
+use tracing::info;
+
+pub(crate) use self::plan::{Plan, swarm};
+use self::workload::Workload;
+use crate::{
+    clients,
+    directed::{Outcome, pause},
+    draw::{chance, one_of},
+    faults,
+    history::now,
+    mirror, platform,
+    world::World,
+};
+
+/// Runs the scenario, and records its violations.
+pub(crate) async fn play(world: &Arc<World>) {
+    let violated = async {
+        while world.is_sound() {
+            pause(500, 501).await;
+        }
+    };
+    let played = tokio::select! {
+        biased;
+        () = violated => Ok(()),
+        played = clients::reader().spawn(run(world.clone())) => {
+            played.map_err(|error| error.to_string()).flatten()
+        }
+    };
+    if let Err(reason) = played {
+        world.violation(reason);
+    }
+    // The workload has checked each loss.
+    world.history().losses = 0;
+}
+
+async fn run(world: Arc<World>) -> Outcome {
+    let plan = world.disk_plan.clone().expect("this scenario has one");
+    info!(?plan, "faults of disks are planned");
+    platform::start(&world);
+    (0..world.replicas).for_each(|_| drop(platform::start_proxy(&world)));
+    let workload = Workload::prepare(&world, plan.clone()).await?;
+
+    let clients = workload.start_clients();
+    let mirror = task::spawn(mirror::run(world.clone()));
+    // Some faults meet a new cache, and others one whose disks have content.
+    pause(0, one_of(&[1, 15_000])).await;
+    while now() < world.fault_phase() {
+        if plan.damaged_drives > 0 && chance(50) {
+            world.drives.damage(plan.damaged_drives);
+        } else {
+            world.drives.obstruct();
+        }
+        pause(500, world.swarm.pause).await;
+    }
+    faults::heal(&world);
+    join_all(clients).await;
+    mirror.abort();
+    verdict::check(&workload).await
+}

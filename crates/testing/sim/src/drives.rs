@@ -1,0 +1,202 @@
+//! The disks of the disk nodes, and the injection of their faults.
+//!
+//! Each disk node has a drive, which outlives its instances. Several drives may share a file system, which another
+//! program can fill. `file` is what an instance sees of both.
+
+mod file;
+
+use std::{
+    sync::{Arc, Weak},
+    time::{Duration, Instant},
+};
+
+use infinicache_host::{clock, simulation::range};
+use infinicache_node::device::Device;
+use parking_lot::Mutex;
+use tracing::info;
+
+use self::file::SimulatedFile;
+use crate::{
+    draw::{chance, one_of},
+    swarm::Swarm,
+};
+
+/// A fault of a drive that lasts for a while.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum DriveFault {
+    /// This percentage of writes fails, after the usual time and with some of their bytes written.
+    FailsWrites(u64),
+    /// Writes wait, as on a frozen file system.
+    Frozen,
+    /// Reads and writes wait.
+    Hangs,
+    /// This percentage of reads fails.
+    FailsReads(u64),
+    /// Writes succeed, but store other bytes.
+    GarblesWrites,
+}
+
+#[derive(Debug)]
+struct Drive {
+    file_system: Arc<Mutex<FileSystem>>,
+    latency: Duration,
+    bytes_per_second: u64,
+    /// When the transfers that have been started will be complete.
+    busy_until: Instant,
+    /// The latest fault, and when it ends.
+    fault: Option<(DriveFault, Instant)>,
+    files: Vec<Weak<SimulatedFile>>,
+}
+
+impl Drive {
+    fn fault(&self) -> Option<DriveFault> {
+        let (fault, until) = self.fault?;
+        (clock::now() < until).then_some(fault)
+    }
+}
+
+#[derive(Debug)]
+struct FileSystem {
+    total_bytes: u64,
+    /// The bytes of the nodes' files.
+    node_bytes: u64,
+    /// The bytes of another program, and when it deletes them.
+    other_bytes: Option<(u64, Instant)>,
+}
+
+impl FileSystem {
+    fn available_bytes(&self) -> u64 {
+        let other = self.other_bytes.filter(|(_, until)| clock::now() < *until);
+        let used = self.node_bytes + other.map_or(0, |(bytes, _)| bytes);
+        self.total_bytes.saturating_sub(used)
+    }
+}
+
+/// The drives of all disk nodes.
+#[derive(Debug)]
+pub(crate) struct Drives {
+    /// The index of the first disk node among all nodes.
+    first_name: usize,
+    drives: Vec<Arc<Mutex<Drive>>>,
+}
+
+impl Drives {
+    /// Chooses the speed of each drive, and how many share a file system.
+    pub(crate) fn draw(swarm: &Swarm) -> Self {
+        let mut drives = Vec::new();
+        while drives.len() < swarm.disks {
+            let left = swarm.disks - drives.len();
+            let sharing = one_of(&[1, 2, left]).min(left);
+            let file_system = Arc::new(Mutex::new(FileSystem {
+                total_bytes: sharing as u64 * swarm.node_disk * 2,
+                node_bytes: 0,
+                other_bytes: None,
+            }));
+            let (latency_ms, bytes_per_second) =
+                one_of(&[(1, 1 << 30), (2, 125 << 20), (10, 20 << 20)]);
+            drives.extend((0..sharing).map(|_| {
+                Arc::new(Mutex::new(Drive {
+                    file_system: file_system.clone(),
+                    latency: Duration::from_millis(latency_ms),
+                    bytes_per_second,
+                    busy_until: clock::now(),
+                    fault: None,
+                    files: Vec::new(),
+                }))
+            }));
+        }
+        Self {
+            first_name: swarm.names - swarm.disks,
+            drives,
+        }
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.drives.len()
+    }
+
+    /// Returns an empty file for a new instance of the node with the index `name`.
+    pub(crate) fn create_file(&self, name: usize) -> Arc<dyn Device> {
+        let drive = &self.drives[name - self.first_name];
+        let file = Arc::new(SimulatedFile::new(drive.clone()));
+        drive.lock().files.push(Arc::downgrade(&file));
+        file
+    }
+
+    /// Makes some drives fill up, fail writes or hang for a while. None of that harms what they have stored.
+    pub(crate) fn obstruct(&self) {
+        let until = end_of_fault();
+        let fault = one_of(&[
+            None,
+            None,
+            Some(DriveFault::FailsWrites(100)),
+            Some(DriveFault::FailsWrites(20)),
+            Some(DriveFault::Frozen),
+            Some(DriveFault::Hangs),
+        ]);
+        for (index, drive) in self.some_of_first(self.count()) {
+            let mut drive = drive.lock();
+            if let Some(fault) = fault {
+                info!(index, ?fault, "a drive fails");
+                drive.fault = Some((fault, until));
+                continue;
+            }
+            let mut file_system = drive.file_system.lock();
+            let unused = file_system.total_bytes - file_system.node_bytes;
+            let left = one_of(&[0, 0, 100 << 10, unused / 3]);
+            info!(index, left, "another program fills a file system");
+            file_system.other_bytes = Some((unused.saturating_sub(left), until));
+        }
+    }
+
+    /// Makes some of the first `count` drives lose or change what they have stored, or fail to read it.
+    pub(crate) fn damage(&self, count: usize) {
+        let until = end_of_fault();
+        let fault = one_of(&[
+            None,
+            None,
+            Some(DriveFault::FailsReads(100)),
+            Some(DriveFault::FailsReads(20)),
+            Some(DriveFault::GarblesWrites),
+        ]);
+        let percent = one_of(&[2, 30, 100]);
+        for (index, drive) in self.some_of_first(count) {
+            info!(index, ?fault, percent, "a drive is damaged");
+            if let Some(fault) = fault {
+                drive.lock().fault = Some((fault, until));
+                continue;
+            }
+            let files = drive.lock().files.clone();
+            for file in files.iter().filter_map(Weak::upgrade) {
+                file.corrupt(percent);
+            }
+        }
+    }
+
+    /// Ends all faults. Damaged bytes stay damaged.
+    pub(crate) fn mend(&self) {
+        for drive in &self.drives {
+            let mut drive = drive.lock();
+            drive.fault = None;
+            drive.file_system.lock().other_bytes = None;
+        }
+    }
+
+    /// Returns whether any file takes space.
+    pub(crate) fn are_used(&self) -> bool {
+        let is_used = |drive: &Arc<Mutex<Drive>>| drive.lock().file_system.lock().node_bytes > 0;
+        self.drives.iter().any(is_used)
+    }
+
+    /// Picks a few, most or all of the first `count` drives. Returns them with their indexes.
+    fn some_of_first(&self, count: usize) -> Vec<(usize, &Arc<Mutex<Drive>>)> {
+        let percent = one_of(&[25, 60, 100]);
+        let drives = self.drives[..count].iter().enumerate();
+        drives.filter(|_| chance(percent)).collect()
+    }
+}
+
+/// Returns when a fault that begins now ends. Some outlast all timeouts of a node.
+fn end_of_fault() -> Instant {
+    clock::now() + Duration::from_millis(range(100, one_of(&[2_000, 12_000, 40_000])))
+}
