@@ -46,6 +46,25 @@ spec:
           annotations:
             summary: "Objects have been missing chunks for 15 minutes. Another node failure may lose them"
             runbook: docs/guide/alerts.md#infinicacheobjectsdegraded
+        - alert: InfinicacheDiskErrors
+          # The series of a node starts again with each leader, and increase() misses its first sample.
+          expr: >-
+            sum by (namespace, infinicache_io_cache, node) (
+            increase(infinicache_node_disk_errors_total[15m]) > 0
+            or (infinicache_node_disk_errors_total > 0 unless infinicache_node_disk_errors_total offset 15m))
+          for: 0m
+          labels: {severity: warning}
+          annotations:
+            summary: "The disk of {{ $labels.node }} returns errors or wrong bytes, or hangs"
+            runbook: docs/guide/alerts.md#infinicachediskerrors
+        - alert: InfinicacheDiskRefusesWrites
+          expr: >-
+            max by (namespace, infinicache_io_cache, node) (infinicache_node_refuses_writes) == 1
+          for: 15m
+          labels: {severity: warning}
+          annotations:
+            summary: "The disk of {{ $labels.node }} is full or fails writes, so it takes no content"
+            runbook: docs/guide/alerts.md#infinicachediskrefuseswrites
         - alert: InfinicacheViewChangePending
           expr: >-
             max by (namespace, infinicache_io_cache) (infinicache_proxy_view_change_pending) == 1

@@ -1,4 +1,4 @@
-//! Tests that unread content moves to disk, and what a load from there costs.
+//! Tests that unread content moves to disk, what a load from there costs, and what full or damaged disks do.
 
 use std::{fs, net::SocketAddr, time::Duration};
 
@@ -107,6 +107,18 @@ impl Setup {
             (!self.has_memory_nodes().await).then_some(())
         })
         .await;
+    }
+
+    /// Empties the file of a running disk node.
+    async fn erase_disk(&self, name: &str) {
+        let process = self.cluster.node(name).await.pids[0];
+        for open in fs::read_dir(format!("/proc/{process}/fd")).unwrap() {
+            let open = open.unwrap().path();
+            if fs::read_link(&open).is_ok_and(|path| path.starts_with(self.scratch.0.join("disks")))
+            {
+                fs::write(open, "").unwrap();
+            }
+        }
     }
 
     async fn metric(&self, name: &str) -> u64 {
@@ -271,17 +283,11 @@ async fn failing_disk_is_named_and_its_units_are_rebuilt() {
     let nodes = it.cluster.pool().await.nodes;
     let disks = nodes.iter().filter(|node| !node.class.is_memory());
     let name = &disks.max_by_key(|node| node.used).unwrap().name;
-    let process = it.cluster.node(name).await.pids[0];
-    for open in fs::read_dir(format!("/proc/{process}/fd")).unwrap() {
-        let open = open.unwrap().path();
-        if fs::read_link(&open).is_ok_and(|path| path.starts_with(it.scratch.0.join("disks"))) {
-            fs::write(open, "").unwrap();
-        }
-    }
+    it.erase_disk(name).await;
     it.load("read", 4).await;
     until("the page names the node", async || {
         let page = it.cluster.page("/").await.1;
-        page.contains(&format!("disk errors on {name}"))
+        page.contains(&format!("failing disk on {name}"))
             .then_some(())
     })
     .await;
@@ -293,4 +299,66 @@ async fn failing_disk_is_named_and_its_units_are_rebuilt() {
     .await;
     it.load("read", 4).await;
     assert_eq!(it.metric("read_through_fetched_bytes").await, 4 * SHARD);
+}
+
+/// Sizes on both sides of a block, a slab, a unit and a page.
+const SIZES: [u64; 6] = [100, 5 << 10, 40 << 10, 300 << 10, MIB, 3 * MIB];
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn damaged_disks_lose_values_visibly_and_hide_nothing_of_an_origin() {
+    let it = Setup::start("", |up| up.env("INFINICACHE_DEMOTE_AFTER", "1s")).await;
+    let values = SIZES.map(|size| (size, Value::new(7, size)));
+    for (size, value) in &values {
+        fs::write(it.scratch.0.join(format!("origin/{size}")), value.bytes()).unwrap();
+        it.s3.put(&format!("files/{size}"), value).await;
+    }
+    it.run("warm --pin models/").await;
+    let total = SIZES.iter().sum();
+    it.until_at("models", [0, total]).await;
+    it.until_at("files", [0, total]).await;
+    for node in it.cluster.awake().await {
+        if !node.class.is_memory() {
+            it.erase_disk(&node.name).await;
+        }
+    }
+
+    for (size, value) in values {
+        assert_eq!(it.s3.get(&format!("models/{size}")).await, Some(value));
+        assert_eq!(it.s3.get(&format!("files/{size}")).await, None);
+    }
+    assert_eq!(it.whereabouts("files").await, [0, 0]);
+    assert!(it.metric("objects_lost").await >= SIZES.len() as u64);
+    it.until_at("models", [0, total]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn values_stay_in_memory_while_the_file_system_lacks_its_margin() {
+    // A file system is at least 1 % full.
+    let it = Setup::start("\ndirect,class=disk", |up| {
+        up.env("INFINICACHE_KEEP_FREE_PERCENT", 99)
+            .env("INFINICACHE_DEMOTE_AFTER", "1s")
+    })
+    .await;
+    let values = SIZES.map(|size| (size, Value::new(7, size)));
+    for (size, value) in &values {
+        it.s3.put(&format!("files/{size}"), value).await;
+    }
+    until(
+        "all disk nodes have reported that they have no room",
+        async || {
+            let nodes = it.cluster.pool().await.nodes;
+            let mut disks = nodes.iter().filter(|node| !node.class.is_memory());
+            disks
+                .all(|node| node.member.is_some() && node.capacity == 0)
+                .then_some(())
+        },
+    )
+    .await;
+    for (size, value) in values {
+        it.s3.put(&format!("direct/{size}"), &value).await;
+        for bucket in ["files", "direct"] {
+            assert_eq!(it.s3.get(&format!("{bucket}/{size}")).await, Some(value));
+        }
+    }
+    assert_eq!(it.metric("demoted_objects").await, 0);
 }

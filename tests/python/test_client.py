@@ -2,6 +2,7 @@
 
 import array
 import asyncio
+import contextlib
 import ctypes
 import errno
 import gc
@@ -131,6 +132,28 @@ def test_conditions(either: Client, path: str) -> None:
             call()
         assert caught.value.errno == errno.ESTALE
     assert either.get(path, etag=new) == b"3"
+
+
+@pytest.mark.parametrize("size", [600 << 10, 16 * MIB])
+def test_buffer_that_changes_during_put_leaves_the_key_readable(client: Client, path: str, size: int) -> None:
+    key, buffer, is_done = path + "changing", bytearray(size), threading.Event()
+
+    def change() -> None:
+        source = random.Random(1)
+        while not is_done.wait(0.0002):
+            buffer[:: 64 << 10] = source.randbytes(len(range(0, size, 64 << 10)))
+
+    client.put(key, buffer)
+    with ThreadPoolExecutor() as executor:
+        changing = executor.submit(change)
+        try:
+            for _ in range(10):
+                with contextlib.suppress(OSError):
+                    client.put(key, buffer)
+                assert len(client.get(key)) == size
+        finally:
+            is_done.set()
+        changing.result()
 
 
 def test_any_buffer_works_and_is_released(client: Client, path: str) -> None:

@@ -251,10 +251,12 @@ async fn too_many_missing_chunks_is_lost() {
     (0..3).for_each(|index| proxy.pool().holder(&found, index).lose(found.chunk(index)));
     let failed = client.get("key").await;
     assert_eq!(kind(failed), ErrorKind::Lost);
+    // Like release 0.1.0, this proxy cannot read a value for its client.
+    assert_eq!(proxy.received("IC.READ").len(), 1);
     let attempts = proxy.received("IC.LOCATE").len();
     assert_eq!(
         attempts,
-        2 + retry_pauses().len(),
+        4 + retry_pauses().len(),
         "retries should be bounded"
     );
 }

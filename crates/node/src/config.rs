@@ -9,8 +9,7 @@ use infinicache_wire::footprint::NODE_OVERHEAD as OVERHEAD;
 pub use infinicache_wire::footprint::capacity_within;
 
 use crate::{
-    device::{Device, FileDevice},
-    disk::Disk,
+    disk::{Disk, FileDevice, device::Device},
     store::Limits,
 };
 
@@ -82,6 +81,18 @@ pub struct Config {
     )]
     pub disk: Option<ByteSize>,
 
+    /// Share of the file system of --directory that the node leaves free, so that the kubelet evicts no pods.
+    ///
+    /// The node's capacity shrinks if other files need that space. Use 0 on a volume that only this node uses.
+    #[arg(
+        long,
+        env = "INFINICACHE_KEEP_FREE_PERCENT",
+        default_value_t = KEEP_FREE_PERCENT,
+        value_parser = clap::value_parser!(u8).range(0..100),
+        value_name = "PERCENT"
+    )]
+    pub keep_free_percent: u8,
+
     /// The file to use instead of one in `directory`, for simulations.
     #[arg(skip)]
     pub device: Option<Arc<dyn Device>>,
@@ -136,6 +147,9 @@ pub struct Config {
     )]
     pub dead_timeout: Duration,
 }
+
+/// The default share of a file system that disk nodes leave free. The kubelet evicts pods below 15 %.
+pub const KEEP_FREE_PERCENT: u8 = 20;
 
 /// The port on which a node accepts direct connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -218,13 +232,19 @@ impl Config {
         let device = match (&self.device, &self.directory) {
             (Some(device), _) => device.clone(),
             (None, Some(directory)) => {
-                let file = tempfile::tempfile_in(directory)
-                    .with_context(|| format!("cannot write to {}", directory.display()))?;
-                Arc::new(FileDevice::new(file))
+                let device = tempfile::tempfile_in(directory).and_then(FileDevice::new);
+                Arc::new(
+                    device.with_context(|| format!("cannot write to {}", directory.display()))?,
+                )
             }
             (None, None) => anyhow::bail!("--disk {disk} requires --directory"),
         };
-        Ok(Some(Disk::new(device, disk.0, memory)))
+        Ok(Some(Disk::new(
+            device,
+            disk.0,
+            memory,
+            self.keep_free_percent,
+        )))
     }
 
     /// Returns the memory capacity in bytes, given the container's memory limit.

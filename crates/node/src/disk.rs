@@ -3,20 +3,28 @@
 //! The file is unlinked, so it disappears however the process exits. A later instance therefore
 //! cannot find chunks that missed a delete.
 //!
-//! Reads and writes bypass the page cache, which would cost a copy and count as the container's memory.
-//! Instead, the latest reads stay in the node's own buffers. So hosts that load a model together share
-//! one read of each unit.
+//! Reads bypass the page cache. Instead, the latest reads stay in the node's own buffers. So hosts that load a model
+//! together share one read of each unit.
+//!
+//! - `device` has the operations on the file, and `file` implements them.
+//! - `block` has aligned buffers, and `extents` allocates the file's space.
+//! - `threads` notices a hung disk, and `health` remembers its other failures.
+//! - `space` keeps a margin free on the file system.
 
 mod block;
 pub mod device;
 mod extents;
+mod file;
+mod health;
+mod space;
+mod threads;
 
 use std::{
     collections::VecDeque,
     io::{self, IoSliceMut},
     ops::Range,
+    slice,
     sync::Arc,
-    time::Duration,
 };
 
 use bytes::Bytes;
@@ -24,26 +32,45 @@ use futures_util::{
     FutureExt,
     future::{Shared, WeakShared},
 };
-use infinicache_host::clock;
-use infinicache_wire::{ChunkId, checksum};
+use infinicache_wire::{ChunkId, checksum, disk_report::DiskReport};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-pub(crate) use self::block::allocate_aligned;
+pub(crate) use self::{block::allocate_aligned, file::FileDevice};
 use self::{
     block::{ALIGNMENT, Block, padding},
     device::{Access, Device},
-    extents::FreeExtents,
+    extents::{Allocation, Extents},
+    health::Health,
+    threads::{Thread, Threads},
 };
 
-/// Maximum number of concurrent reads and writes, each on its own thread.
-const THREADS: usize = 8;
+/// The reason why a unit was not read or written. Several requests can share it.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum DiskError {
+    /// The disk has not completed the operation in time. That says nothing about the unit.
+    #[error("the disk does not respond")]
+    Hung,
+    /// The write would take a part of the margin.
+    #[error("the file system is nearly full")]
+    NoSpace,
+    /// The disk has returned an error or other bytes.
+    #[error(transparent)]
+    Failed(Arc<io::Error>),
+}
 
-/// The time after which a read or a write counts as failed, including its wait for a thread.
-const IO_TIMEOUT: Duration = Duration::from_secs(30);
+impl From<io::Error> for DiskError {
+    fn from(error: io::Error) -> Self {
+        use io::ErrorKind::{Interrupted, OutOfMemory, TimedOut, WouldBlock};
+        match error.kind() {
+            Interrupted | OutOfMemory | TimedOut | WouldBlock => Self::Hung,
+            _ => Self::Failed(Arc::new(error)),
+        }
+    }
+}
 
-/// The verified bytes of a unit, or an error that several requests can share.
-type ReadResult = Result<Bytes, Arc<io::Error>>;
+/// The verified bytes of a unit.
+type ReadResult = Result<Bytes, DiskError>;
 
 /// A read that may still be running.
 type Reading = oneshot::Receiver<ReadResult>;
@@ -54,8 +81,13 @@ pub(crate) struct Disk {
     /// The node's memory capacity in bytes.
     pub(crate) memory: u64,
     device: Arc<dyn Device>,
-    free: Mutex<FreeExtents>,
-    threads: Arc<Semaphore>,
+    extents: Mutex<Extents>,
+    /// The share of the file system that writes leave free.
+    keep_free_percent: u8,
+    measured: Mutex<Option<DiskReport>>,
+    pub(crate) health: Health,
+    read_threads: Threads,
+    write_threads: Threads,
     /// Limits the bytes waiting to be written. `read_buffers` does so for bytes waiting to be sent.
     write_buffers: Arc<Semaphore>,
     read_buffers: Arc<Semaphore>,
@@ -74,6 +106,8 @@ struct RecentReads {
 pub(crate) struct DiskUnit {
     disk: Arc<Disk>,
     extents: Box<[Range<u64>]>,
+    /// True while the extents take no space on the file system.
+    is_hole: bool,
     pub(crate) length: usize,
     last_read: Mutex<Option<WeakShared<Reading>>>,
 }
@@ -95,13 +129,22 @@ struct ReadBuffer {
 
 impl Disk {
     /// Creates a disk for `capacity` bytes on `device`. Its buffers take half of `memory`.
-    pub(crate) fn new(device: Arc<dyn Device>, capacity: u64, memory: u64) -> Arc<Self> {
+    pub(crate) fn new(
+        device: Arc<dyn Device>,
+        capacity: u64,
+        memory: u64,
+        keep_free_percent: u8,
+    ) -> Arc<Self> {
         let bytes = |part: u64| Arc::new(Semaphore::new((memory / part).min(1 << 30) as usize));
         Arc::new(Self {
             memory,
             device,
-            free: Mutex::new(FreeExtents::new(capacity)),
-            threads: Arc::new(Semaphore::new(THREADS)),
+            extents: Mutex::new(Extents::new(capacity)),
+            keep_free_percent,
+            measured: Mutex::default(),
+            health: Health::default(),
+            read_threads: Threads::new(),
+            write_threads: Threads::new(),
             write_buffers: bytes(4),
             read_buffers: bytes(8),
             recent: Mutex::default(),
@@ -146,38 +189,81 @@ impl Disk {
         |bytes| Bytes::from_owner(ReadBuffer { bytes, _counted })
     }
 
-    pub(crate) async fn write(self: Arc<Self>, bytes: Bytes) -> io::Result<DiskUnit> {
-        let unit = DiskUnit {
-            extents: self.free.lock().allocate(bytes.len() as u64),
-            length: bytes.len(),
-            disk: self.clone(),
-            last_read: Mutex::default(),
+    /// Runs `work` on a thread that may block. If the disk hangs, `work` may still run later.
+    async fn run<T: Send + 'static>(
+        self: &Arc<Self>,
+        access: Access,
+        work: impl FnOnce(&Self) -> Result<T, DiskError> + Send + 'static,
+    ) -> Result<T, DiskError> {
+        let threads = match access {
+            Access::Read(_) => &self.read_threads,
+            Access::Write(_) => &self.write_threads,
         };
-        let writing = async {
-            let thread = self.threads.clone().acquire_owned().await;
-            let (sender, written) = oneshot::channel();
-            let access = Access::Write(bytes.len());
+        let running = async {
+            let (thread, disk) = (threads.take().await, self.clone());
+            let (sender, result) = oneshot::channel();
             let work = move || {
                 let _thread = thread;
-                let _ = sender.send(unit.write_blocking(&bytes).map(|()| unit));
+                let _ = sender.send(work(&disk));
             };
             self.device.dispatch(access, Box::new(work));
-            written.await.map_err(io::Error::other)?
+            result.await.ok()
         };
-        let written = clock::within(IO_TIMEOUT, writing).await;
-        written.ok_or(io::ErrorKind::TimedOut)?
+        let result = threads.unless_hung(running).await.flatten();
+        result.unwrap_or(Err(DiskError::Hung))
+    }
+
+    /// Writes a unit. After a failure, the node reports that it takes no chunks until a probe succeeds.
+    pub(crate) async fn write(self: &Arc<Self>, bytes: Bytes) -> Result<DiskUnit, DiskError> {
+        // Here and not on the thread, so that units which arrive in order are adjacent.
+        let Allocation { extents, is_hole } = self.extents.lock().allocate(bytes.len() as u64);
+        let mut unit = DiskUnit {
+            disk: self.clone(),
+            extents,
+            is_hole,
+            length: bytes.len(),
+            last_read: Mutex::default(),
+        };
+        let written = self.run(Access::Write(bytes.len()), move |disk| {
+            if unit.is_hole {
+                disk.check_margin(bytes.len())?;
+                unit.is_hole = false;
+            }
+            unit.write_blocking(&bytes)?;
+            if disk.health.needs_read_back() {
+                unit.read_back(&bytes)
+                    .inspect_err(|_| disk.health.record_failed_read())?;
+                disk.health.record_read_back();
+            }
+            Ok(unit)
+        });
+        let written = written.await;
+        if let Err(DiskError::Hung | DiskError::Failed(_)) = written {
+            self.health.set_failed_write(true);
+        }
+        written
+    }
+
+    /// Finds out whether a disk whose writes have failed works again. The leader sends it no units meanwhile.
+    async fn probe(self: &Arc<Self>) {
+        if self.write(Bytes::from_static(b"probe")).await.is_ok() {
+            self.health.set_failed_write(false);
+        }
     }
 
     /// Returns the verified bytes of the first of `units`. Unless it has been read recently, the others are read
     /// with it, for the requests that are about to follow.
+    ///
+    /// # Errors
+    ///
+    /// [`DiskError::Failed`] only if two attempts have failed.
     pub(crate) async fn read(&self, units: Vec<WantedUnit>) -> ReadResult {
         let first = units[0].unit.clone();
         let reading = async {
             if let Some(reading) = first.recent_read() {
                 return reading.await;
             }
-            let thread = self.threads.clone().acquire_owned().await;
-            let thread = thread.expect("the semaphore is never closed");
+            let thread = self.read_threads.take().await;
             // Other requests may have started some of these reads meanwhile.
             if let Some(reading) = first.recent_read() {
                 drop(thread);
@@ -185,21 +271,19 @@ impl Disk {
             }
             self.start(units, thread).await
         };
-        let result = clock::within(IO_TIMEOUT, reading).await;
-        result
-            .and_then(Result::ok)
-            .ok_or(io::Error::from(io::ErrorKind::TimedOut))?
+        let result = self.read_threads.unless_hung(reading).await;
+        result.and_then(Result::ok).unwrap_or(Err(DiskError::Hung))
     }
 
     /// Starts to read `units` for later requests, unless all threads are busy.
     pub(crate) fn read_ahead(&self, units: Vec<WantedUnit>) {
-        if let Ok(thread) = self.threads.clone().try_acquire_owned() {
+        if let Some(thread) = self.read_threads.try_take() {
             drop(self.start(units, thread));
         }
     }
 
     /// Starts to read the first of `units`, and those of the others that are not in memory. Returns the first's read.
-    fn start(&self, mut units: Vec<WantedUnit>, thread: OwnedSemaphorePermit) -> Shared<Reading> {
+    fn start(&self, mut units: Vec<WantedUnit>, thread: Thread) -> Shared<Reading> {
         // Another thread may start the first one at any time. It is then read twice.
         let first = units[0].number;
         units.retain(|it| it.number == first || !it.unit.was_read_recently());
@@ -208,7 +292,13 @@ impl Disk {
         let access = Access::Read(units.iter().map(|it| it.unit.length).sum());
         let work = move || {
             let _thread = thread;
-            for (sender, result) in senders.into_iter().zip(read_blocking(&units)) {
+            let results = units.iter().zip(read_blocking(&units));
+            for (sender, (wanted, result)) in senders.into_iter().zip(results) {
+                // The leader frees a damaged chunk. So the failure must be the unit's own, and must repeat.
+                let result = result.or_else(|_| read_blocking(slice::from_ref(wanted)).remove(0));
+                if let Err(DiskError::Failed(_)) = result {
+                    wanted.unit.disk.health.record_failed_read();
+                }
                 // Nobody may have asked for it.
                 let _ = sender.send(result);
             }
@@ -231,13 +321,30 @@ impl Disk {
     }
 }
 
-/// Reads and verifies `units`, with one system call for each run of adjacent extents.
+/// Reads and verifies `units`.
 pub(crate) fn read_blocking(units: &[WantedUnit]) -> Vec<ReadResult> {
-    let mut blocks = Vec::from_iter(units.iter().map(|it| Block::new(it.unit.length)));
+    let blocks = read_blocks(&Vec::from_iter(units.iter().map(|it| &*it.unit)));
+    let blocks = match blocks {
+        Ok(blocks) => blocks,
+        Err(error) => return vec![Err(error.into()); units.len()],
+    };
+    let verify = |(wanted, block): (&WantedUnit, Block)| {
+        let bytes = Bytes::from_owner(block).slice(..wanted.unit.length);
+        if checksum(wanted.chunk, wanted.number, &bytes) != wanted.checksum {
+            return Err(io::Error::other("checksum mismatch").into());
+        }
+        Ok(bytes)
+    };
+    units.iter().zip(blocks).map(verify).collect()
+}
+
+/// Returns a block for each of `units`, with one system call for each run of adjacent extents.
+fn read_blocks(units: &[&DiskUnit]) -> io::Result<Vec<Block>> {
+    let mut blocks = Vec::from_iter(units.iter().map(|unit| Block::new(unit.length)));
     let mut runs: Vec<(Range<u64>, Vec<IoSliceMut<'_>>)> = Vec::new();
-    for (wanted, block) in units.iter().zip(&mut blocks) {
+    for (unit, block) in units.iter().zip(&mut blocks) {
         let mut rest = &mut block[..];
-        for extent in &wanted.unit.extents {
+        for extent in &unit.extents {
             let part;
             (part, rest) = rest.split_at_mut((extent.end - extent.start) as usize);
             match runs.last_mut() {
@@ -249,23 +356,13 @@ pub(crate) fn read_blocking(units: &[WantedUnit]) -> Vec<ReadResult> {
             }
         }
     }
-    let outcome = runs.into_iter().try_for_each(|(run, mut parts)| {
-        let read = units[0].unit.disk.device.read_at(&mut parts, run.start)?;
-        let is_complete = read as u64 == run.end - run.start;
-        is_complete
-            .then_some(())
-            .ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))
-    });
-    let outcome = outcome.map_err(Arc::new);
-    let verify = |(wanted, block): (&WantedUnit, Block)| {
-        outcome.clone()?;
-        let bytes = Bytes::from_owner(block).slice(..wanted.unit.length);
-        if checksum(wanted.chunk, wanted.number, &bytes) != wanted.checksum {
-            return Err(io::Error::other("checksum mismatch").into());
+    for (run, mut parts) in runs {
+        let read = units[0].disk.device.read_at(&mut parts, run.start)?;
+        if read as u64 != run.end - run.start {
+            return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        Ok(bytes)
-    };
-    units.iter().zip(blocks).map(verify).collect()
+    }
+    Ok(blocks)
 }
 
 impl DiskUnit {
@@ -279,6 +376,14 @@ impl DiskUnit {
         // The next request tries again after a failure.
         let has_failed = reading.peek().is_some_and(|it| !matches!(it, Ok(Ok(_))));
         (!has_failed).then_some(reading)
+    }
+
+    /// Fails unless the disk returns the `bytes` that were written.
+    fn read_back(&self, bytes: &[u8]) -> io::Result<()> {
+        if !read_blocks(&[self])?[0].starts_with(bytes) {
+            return Err(io::Error::other("the disk has stored other bytes"));
+        }
+        Ok(())
     }
 
     fn write_blocking(&self, bytes: &[u8]) -> io::Result<()> {
@@ -300,8 +405,15 @@ impl DiskUnit {
 
 impl Drop for DiskUnit {
     fn drop(&mut self) {
-        let mut free = self.disk.free.lock();
-        self.extents.iter().for_each(|it| free.release(it.clone()));
+        let mut free = self.disk.extents.lock();
+        for extent in self.extents.iter().cloned() {
+            // A hole that counted as reusable would be written without a check of the margin.
+            if self.is_hole {
+                free.add_hole(extent);
+            } else {
+                free.release(extent);
+            }
+        }
     }
 }
 

@@ -1,13 +1,11 @@
 //! State shared by all connections of a node process: its identity, store and shutdown signals.
 
-use std::sync::Arc;
-
 use infinicache_host::watch;
 use infinicache_socket::link::LinkServer;
 use infinicache_wire::{InstanceId, LinkEncryption, Secret};
 use tokio_util::sync::CancellationToken;
 
-use crate::{disk::Disk, link_memory::LinkMemory, service::Service, session_timer::SessionTimer};
+use crate::{link_memory::LinkMemory, service::Service, session_timer::SessionTimer};
 
 /// The node's identity, which it presents in every hello.
 #[derive(Debug)]
@@ -34,8 +32,6 @@ pub(crate) struct Exit {
 pub(crate) struct Instance {
     pub(crate) identity: Identity,
     pub(crate) service: Service,
-    /// The file that stores the units, or `None` if they are kept in memory.
-    pub(crate) disk: Option<Arc<Disk>>,
     pub(crate) link_memory: LinkMemory,
     pub(crate) exit: Exit,
     pub(crate) session_timer: SessionTimer,
@@ -46,12 +42,14 @@ pub(crate) struct Instance {
 }
 
 impl Instance {
-    pub(crate) fn new(identity: Identity, service: Service, disk: Option<Arc<Disk>>) -> Self {
-        let memory = disk.as_ref().map_or(service.capacity(), |disk| disk.memory);
+    pub(crate) fn new(identity: Identity, service: Service) -> Self {
+        let memory = service
+            .disk
+            .as_ref()
+            .map_or(service.capacity(), |disk| disk.memory);
         Self {
             identity,
             service,
-            disk,
             link_memory: LinkMemory::new(memory),
             exit: Exit::default(),
             session_timer: SessionTimer::default(),
@@ -62,7 +60,7 @@ impl Instance {
 
     /// Returns the bytes of memory that are free for new units.
     pub(crate) fn free_memory(&self) -> usize {
-        if let Some(disk) = &self.disk {
+        if let Some(disk) = &self.service.disk {
             return disk.free_write_buffers();
         }
         let store = self.service.store();

@@ -191,7 +191,7 @@ impl Link {
         instance: &Arc<Instance>,
         transfers: &Arc<Transfers>,
     ) -> Result<(), LinkError> {
-        if instance.disk.is_some() {
+        if instance.service.disk.is_some() {
             self.decoder = mem::take(&mut self.decoder).allocate_with(disk::allocate_aligned);
         }
         let exit = &instance.exit;
@@ -299,7 +299,7 @@ impl Link {
             }
             if frame.header.kind == Kind::Batch
                 && matches!(self.rights, Rights::Proxy)
-                && instance.disk.is_none()
+                && instance.service.disk.is_none()
             {
                 activity.serving(true);
                 let execute = |request| instance.service.handle(now, request);
@@ -320,7 +320,7 @@ impl Link {
                     instance.service.handle_direct(now, request, epoch)
                 }
             };
-            let (reply, weight) = match (request, &instance.disk) {
+            let (reply, weight) = match (request, &instance.service.disk) {
                 (request, _) if !self.rights.allows(&request) => {
                     self.outbox.push(Reply::Unreachable.into_frame(id));
                     continue;

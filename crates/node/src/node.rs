@@ -160,8 +160,7 @@ impl Node {
             .context("failed to get the direct listener's address")?
             .map(|bound| SocketAddr::new(config.direct_advertise.unwrap_or(ip), bound.port()));
         let instance = random::u64().context("failed to generate an instance ID")?;
-        let service = Service::new(limits);
-        let disk = config.open_disk()?;
+        let service = Service::new(limits).with_disk(config.open_disk()?);
         let identity = Identity {
             name: config.name,
             instance: InstanceId(instance),
@@ -176,7 +175,7 @@ impl Node {
             workers,
             max_clients: config.max_clients,
             supervisor: Arc::new(Supervisor::new(
-                Arc::new(Instance::new(identity, service, disk)),
+                Arc::new(Instance::new(identity, service)),
                 direct_address,
             )),
             secret: config.secret,
@@ -238,6 +237,10 @@ impl Node {
         helpers.spawn(task::scoped(http::serve(listener, Arc::clone(&supervisor))));
         helpers.spawn(task::scoped(tick(Arc::clone(&supervisor))));
         helpers.spawn(task::scoped(secret.follow(identity.secret.clone())));
+        if let Some(disk) = supervisor.instance.service.disk.clone() {
+            let instance = Arc::clone(&supervisor.instance);
+            helpers.spawn(task::scoped(disk.maintain(move || instance.service.used())));
+        }
         if let Some(direct) = direct {
             let serving = direct::serve(
                 direct,

@@ -3,14 +3,18 @@
 use std::{
     ops::Range,
     sync::{
-        Mutex, MutexGuard,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Instant,
 };
 
+use bytes::Bytes;
 use infinicache_host::{fail_point, watch};
-use infinicache_wire::{ChunkId, Reply, Request, checksum, message::NodeReport};
+use infinicache_wire::{
+    ChunkId, Reply, Request, checksum,
+    message::{NodeReport, PingReply},
+};
 use infinicache_zero_copy::spare;
 use tokio::sync::Notify;
 use tracing::{debug, warn};
@@ -18,13 +22,16 @@ use tracing::{debug, warn};
 use crate::{
     acceptor::Acceptor,
     closed_chunks::ClosedChunks,
+    disk::Disk,
     metrics::{Counters, Resident},
-    store::{Finish, Limits, Put, Store, StoredUnit, stale},
+    store::{Finish, Limits, Put, Store, StoredUnit, on_disk, stale},
 };
 
 #[derive(Debug)]
 pub(crate) struct Service {
     store: Mutex<Store>,
+    /// The file that stores the units, or `None` if they are kept in memory.
+    pub(crate) disk: Option<Arc<Disk>>,
     /// A direct put keeps this locked from its checks until it is stored, because the proxy's requests run
     /// on another thread. Lock it before the others.
     closed: Mutex<ClosedChunks>,
@@ -45,6 +52,7 @@ impl Service {
     pub(crate) fn new(limits: Limits) -> Self {
         Self {
             store: Mutex::new(Store::new(limits)),
+            disk: None,
             closed: Mutex::default(),
             acceptor: Mutex::default(),
             counters: Counters::default(),
@@ -56,6 +64,11 @@ impl Service {
         }
     }
 
+    /// Makes this the service of a disk node, if there is a `disk`.
+    pub(crate) fn with_disk(self, disk: Option<Arc<Disk>>) -> Self {
+        Self { disk, ..self }
+    }
+
     /// Executes a request that a client or another node sent on behalf of the leader with `epoch`.
     ///
     /// It arrives on a separate connection, so later requests from the proxy may have overtaken it.
@@ -64,6 +77,10 @@ impl Service {
         if let Request::Get { chunk, .. } = request {
             stale::touch(&mut self.store(), now, chunk);
             return self.handle(now, request);
+        }
+        // Before the lock, which would let only one thread verify at a time.
+        if !is_intact(&request) {
+            return Reply::Incomplete;
         }
         let closed = self.closed();
         match request {
@@ -84,18 +101,30 @@ impl Service {
                 })
             }
 
-            _ => self.handle(now, request),
+            _ => self.execute(now, request),
         }
     }
 
     /// Executes a request. Never blocks.
     pub(crate) fn handle(&self, now: Instant, request: Request) -> Reply {
+        if !is_intact(&request) {
+            return Reply::Incomplete;
+        }
+        self.execute(now, request)
+    }
+
+    /// Executes a request whose unit, if it has one, has been verified.
+    fn execute(&self, now: Instant, request: Request) -> Reply {
         match request {
             Request::Ping { now_ms, lease } => {
                 self.acceptor().on_ping(now_ms, lease, now);
                 self.is_vote_needed.send_replace(lease.needs_vote);
-                let report = serde_json::to_vec(&self.report(now));
-                let bytes = report.expect("a report serializes to JSON").into();
+                let damaged = self.disk.as_ref().map(|disk| disk.health.take_damaged());
+                let reply = serde_json::to_vec(&PingReply {
+                    report: self.report(now),
+                    damaged: damaged.unwrap_or_default(),
+                });
+                let bytes = reply.expect("a report serializes to JSON").into();
                 Reply::Done { bytes, checksum: 0 }
             }
             Request::Put {
@@ -105,8 +134,16 @@ impl Service {
                 bytes,
             } => {
                 self.counters.bytes_in.inc_by(bytes.len() as u64);
+                // A unit from a broken link may arrive after its repetition. Whichever came first has been
+                // acknowledged, and the parity was computed from it.
                 self.put(chunk, unit, |store| {
-                    store.put(now, chunk, unit, bytes, checksum)
+                    match store.pending_checksum(chunk, unit) {
+                        Some(stored) if stored != checksum && !fail_point("stored_units_stay") => {
+                            Put::Conflict
+                        }
+                        Some(stored) if stored == checksum => Put::Stored,
+                        _ => store.put(now, chunk, unit, bytes, checksum),
+                    }
                 })
             }
             Request::Store {
@@ -123,11 +160,7 @@ impl Service {
                 chunk,
                 units,
                 label,
-            } => match self.store().finish(chunk, units, label) {
-                Finish::Done => Reply::DONE,
-                Finish::Incomplete => Reply::Incomplete,
-                Finish::Full => Reply::Full,
-            },
+            } => self.finish(chunk, units, label),
             Request::Get { chunk, unit, want } => {
                 self.get_reply(chunk, unit, self.unit(chunk, unit), want)
             }
@@ -171,6 +204,24 @@ impl Service {
                     Reply::Conflict
                 }
             }
+        }
+    }
+
+    /// Completes a chunk if it has `units` units, each where reads will look for it.
+    pub(crate) fn finish(&self, chunk: ChunkId, units: u32, label: Bytes) -> Reply {
+        let mut store = self.store();
+        // A leader before 0.6.0 asks without waiting for the units' replies. If one of their writes then failed,
+        // the commit would have freed the value's previous copy for nothing. The leader asks again.
+        if self.disk.is_some()
+            && on_disk::is_being_written(&store, chunk, units)
+            && !fail_point("commits_follow_disks")
+        {
+            return Reply::Incomplete;
+        }
+        match store.finish(chunk, units, label) {
+            Finish::Done => Reply::DONE,
+            Finish::Incomplete => Reply::Incomplete,
+            Finish::Full => Reply::Full,
         }
     }
 
@@ -256,8 +307,10 @@ impl Service {
     pub(crate) fn report(&self, now: Instant) -> NodeReport {
         let usage = self.store().usage();
         let counters = &self.counters;
+        let disk = self.disk.as_ref().and_then(|disk| disk.report());
+        let capacity = self.capacity();
         NodeReport {
-            capacity_bytes: self.capacity(),
+            capacity_bytes: disk.map_or(capacity, |disk| disk.capacity(capacity, 1)),
             used_bytes: usage.used,
             pending_bytes: usage.pending,
             dead_bytes: usage.dead,
@@ -272,10 +325,11 @@ impl Service {
             bytes_out: counters.bytes_out.get(),
             resident_bytes: self.resident.bytes(now),
             spare_bytes: spare::bytes(),
+            disk,
         }
     }
 
-    /// Returns the capacity in bytes.
+    /// Returns the configured capacity in bytes.
     pub(crate) fn capacity(&self) -> u64 {
         self.store().limits().capacity
     }
@@ -364,11 +418,35 @@ impl Service {
     }
 }
 
+/// Returns `false` if `request` has a unit that does not match its checksum.
+///
+/// A library sends from its caller's buffer, which may change meanwhile. Without this check the commit would replace
+/// the key's value by one that nobody can read.
+fn is_intact(request: &Request) -> bool {
+    let (chunk, is_intact) = match request {
+        Request::Put {
+            chunk,
+            unit,
+            checksum: expected,
+            bytes,
+        } => (chunk, checksum(*chunk, *unit, bytes) == *expected),
+        Request::Store {
+            chunk,
+            checksum: expected,
+            labelled,
+        } => (chunk, checksum(*chunk, 0, &labelled.unit()) == *expected),
+        _ => return true,
+    };
+    if !is_intact {
+        debug!(%chunk, "rejected a unit: it does not match its checksum");
+    }
+    is_intact || fail_point("units_are_verified")
+}
+
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
 
-    use bytes::Bytes;
     use infinicache_wire::{ChunkId, LabelledUnit, WriteId};
 
     use super::*;
@@ -393,7 +471,7 @@ mod tests {
         Request::Put {
             chunk: CHUNK,
             unit,
-            checksum: 9,
+            checksum: checksum(CHUNK, unit, &vec![1; length]),
             bytes: vec![1; length].into(),
         }
     }
@@ -423,7 +501,7 @@ mod tests {
         assert_eq!(answer(put(0, 100)), Reply::Conflict);
         let unit = Reply::Done {
             bytes: vec![1; 100].into(),
-            checksum: 9,
+            checksum: checksum(CHUNK, 0, &[1; 100]),
         };
         assert_eq!(answer(get(0, 100)), unit);
         assert_eq!(
@@ -462,11 +540,42 @@ mod tests {
     }
 
     #[test]
+    fn unit_that_does_not_match_its_checksum_is_rejected() {
+        let (service, now) = (service(), Instant::now());
+        let put = Request::Put {
+            chunk: CHUNK,
+            unit: 0,
+            checksum: 9,
+            bytes: Bytes::from_static(b"unit"),
+        };
+        let store = Request::Store {
+            chunk: CHUNK,
+            checksum: 9,
+            labelled: LabelledUnit::new(b"label", b"unit").unwrap(),
+        };
+        assert_eq!(
+            service.handle_direct(now, put.clone(), 1),
+            Reply::Incomplete
+        );
+        assert_eq!(service.handle(now, put), Reply::Incomplete);
+        assert_eq!(service.handle(now, store), Reply::Incomplete);
+        assert_eq!(service.used(), 0);
+    }
+
+    #[test]
+    fn late_unit_does_not_replace_a_stored_one() {
+        let (service, now) = (service(), Instant::now());
+        let replies = [100, 100, 99].map(|length| service.handle_direct(now, put(0, length), 1));
+        assert_eq!(replies, [Reply::DONE, Reply::DONE, Reply::Conflict]);
+        assert_eq!(service.unit(CHUNK, 0).unwrap().bytes.len(), 100);
+    }
+
+    #[test]
     fn store_request_is_atomic_and_idempotent() {
         let (service, now) = (service(), Instant::now());
         let store = |unit: &[u8]| Request::Store {
             chunk: CHUNK,
-            checksum: 9,
+            checksum: checksum(CHUNK, 0, unit),
             labelled: LabelledUnit::new(b"label", unit).unwrap(),
         };
         assert_eq!(service.handle(now, store(&[0; 2000])), Reply::Full);
@@ -476,7 +585,7 @@ mod tests {
         assert!(service.is_complete(CHUNK, 1));
         let unit = Reply::Done {
             bytes: Bytes::from_static(b"unit"),
-            checksum: 9,
+            checksum: checksum(CHUNK, 0, b"unit"),
         };
         assert_eq!(service.handle(now, get(0, 100)), unit);
         assert_eq!(service.report(now).chunks, 1);
@@ -530,7 +639,9 @@ mod tests {
             assert_eq!(held.checksum, checksum(copy, unit, b"unit"));
         }
 
-        service.handle(now, put(3, 9));
+        service
+            .store()
+            .put(now, CHUNK, 3, Bytes::from_static(b"unit"), 9);
         assert_eq!(service.handle(now, duplicate(3..4)), Reply::NotFound);
         assert_eq!(service.unit(copy, 3), None);
     }
@@ -540,7 +651,7 @@ mod tests {
         let (service, now) = (service(), Instant::now());
         let store = Request::Store {
             chunk: CHUNK,
-            checksum: 9,
+            checksum: checksum(CHUNK, 0, b"unit"),
             labelled: LabelledUnit::new(b"label", b"unit").unwrap(),
         };
         assert_eq!(service.handle(now, store.clone()), Reply::DONE);

@@ -236,6 +236,13 @@ impl Store {
         })
     }
 
+    /// Returns the checksum of a unit of a pending chunk.
+    pub(crate) fn pending_checksum(&self, id: ChunkId, number: u32) -> Option<u64> {
+        let chunk = self.chunks.get(&id)?;
+        let is_pending = matches!(chunk.state, ChunkState::Pending { .. });
+        Some(chunk.units.get(number).filter(|_| is_pending)?.checksum)
+    }
+
     /// Returns whether a chunk is stale: known only to clients of a previous leader.
     pub fn is_stale(&self, id: ChunkId) -> bool {
         let state = || self.chunks.get(&id).map(|chunk| &chunk.state);

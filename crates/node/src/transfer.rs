@@ -278,7 +278,11 @@ impl<'a> TransferTask<'a> {
                 }
                 continue;
             }
-            let held = spill::read(self.from, chunk, unit).await;
+            // The leader frees a chunk that is not found, which a hung disk may still have.
+            let Ok(held) = spill::read(self.from, chunk, unit).await else {
+                self.end(number, Reply::Unreachable);
+                continue;
+            };
             let held = held.filter(|held| held.bytes.len() <= transfer.job.longest as usize);
             let Some(held) = held else {
                 self.end(number, Reply::NotFound);

@@ -11,7 +11,7 @@ const GROUPS: [(&str, &[&str]); 12] = [
     ("What stays cached", &["preload", "pin-", "keep-unread", "protect-recent"]),
     ("Size and erasure code", &["capacity", "memory", "nodes", "node-memory", "min-nodes", "data", "parity", "survive-", "unit-min", "scale-up"]),
     ("Access control", &["secret", "password", "optional-password", "acl-", "tls-", "encrypt-"]),
-    ("Disks and backing store", &["disks", "class", "store", "backup-", "park-", "demot", "final-backup"]),
+    ("Disks and backing store", &["disks", "class", "keep-free", "store", "backup-", "park-", "demot", "final-backup"]),
     ("Limits", &["max-", "buffer-", "hot-cache", "small-value", "lease-threshold", "stall-", "idle-timeout", "tcp-"]),
     ("Replicas and failover", &["proxies", "peer", "front-only", "witness", "failover-", "lease", "predecessor", "recovery-", "rebalance-idle"]),
     ("Starting and stopping nodes", &["discover", "namespace", "selector", "node-", "host-dead", "idle-window", "hibernate-", "wake-", "hold-wakes", "preflight-", "billing-", "session-"]),

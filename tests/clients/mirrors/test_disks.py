@@ -15,7 +15,8 @@ class Disks(Case):
         hub, self.files = Hub(self.sandbox), random_model("on disk", 5 * MIB)
         hub.add("acme/model", self.files)
         self.size = sum(map(len, self.files.values()))
-        self.start(*mirror_of("huggingface", hub, settings), "--disks", f"64MiB:{self.sandbox.directory()}", *flags)
+        disks = ["--disks", f"64MiB:{self.sandbox.directory()}", "--keep-free-percent=0"]
+        self.start(*mirror_of("huggingface", hub, settings), *disks, *flags)
 
     def report(self):
         return json.loads(fetch(self.cache.admin, "/report").body)

@@ -32,6 +32,8 @@ impl Options {
             .memory("64MiB")
             .buffer_bytes("64MiB")
             .env("INFINICACHE_FAULTS", true)
+            // The tests must not depend on how full this machine's disk is.
+            .env("INFINICACHE_KEEP_FREE_PERCENT", 0)
             .env("INFINICACHE_LOG", log)
     }
 

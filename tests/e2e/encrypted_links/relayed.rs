@@ -150,7 +150,7 @@ async fn between_the_nodes_and_the_leader() {
     };
     let (cluster, ()) = tokio::join!(stored, refused);
 
-    // A node does not verify checksums, so only TLS can notice this.
+    // TLS must notice this before the node verifies the unit.
     let closed = relay.state().closed;
     relay.state().alters = true;
     cluster.raw().await.ask(&set).await;

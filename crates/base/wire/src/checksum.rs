@@ -1,7 +1,7 @@
 //! The checksum that the writer of a unit computes and the reader verifies.
 //!
-//! A node stores the checksum that it is given. It computes a new one only for a `Duplicate`, after
-//! verifying the source. It also verifies units that it reads from disk, and for a `Get` of 0 bytes.
+//! A node verifies a unit before it stores it, when it reads it from disk, and for a `Get` of 0 bytes. It computes a
+//! new checksum only for a `Duplicate`, after verifying the source.
 
 use std::hash::Hasher;
 

@@ -113,7 +113,7 @@ macro_rules! serde_as_text {
 serde_as_text!(WriteId, Version, InstanceId, RunId);
 
 /// The ID of one chunk of a write. Nodes store chunks under this key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ChunkId {
     /// The write that the chunk belongs to.
     pub write: WriteId,

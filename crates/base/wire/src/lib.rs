@@ -8,6 +8,7 @@
 //! - [`id`]: IDs of members, writes, versions and chunks;
 //! - [`frame`]: the frame format;
 //! - [`message`]: the requests and replies that frames carry;
+//! - [`disk_report`]: what a disk node says about its file system and its damaged chunks;
 //! - [`decode`] and [`outbox`]: frame decoding and encoding, without copying payloads;
 //! - [`mod@checksum`]: unit checksums;
 //! - [`mod@footprint`]: the memory that a chunk uses on a node;
@@ -52,6 +53,7 @@ pub mod copied_from;
 pub mod copy;
 pub mod decode;
 pub mod direct;
+pub mod disk_report;
 pub mod footprint;
 pub mod frame;
 pub mod front;

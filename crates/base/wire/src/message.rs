@@ -2,11 +2,11 @@
 //!
 //! | request | asks the node to | replies |
 //! | --- | --- | --- |
-//! | [`Ping`](Request::Ping) | confirm that it is alive | `Done` with a [`NodeReport`] |
-//! | [`Put`](Request::Put) | store one unit of a pending chunk | `Done`, `Full`, `Conflict` |
+//! | [`Ping`](Request::Ping) | confirm that it is alive | `Done` with a [`PingReply`] |
+//! | [`Put`](Request::Put) | store one unit of a pending chunk | `Done`, `Full`, `Conflict`, `Incomplete` |
 //! | [`Finish`](Request::Finish) | complete a chunk | `Done`, `Incomplete`, `Full` |
-//! | [`Store`](Request::Store) | store and complete a single-unit chunk | `Done`, `Full`, `Conflict` |
-//! | [`Get`](Request::Get) | return one unit | `Done` with the unit, `NotFound` |
+//! | [`Store`](Request::Store) | store and complete a single-unit chunk | `Done`, `Full`, `Conflict`, `Incomplete` |
+//! | [`Get`](Request::Get) | return one unit | `Done` with the unit, `NotFound`, or `Unreachable` if the disk hangs |
 //! | [`Delete`](Request::Delete) | mark a chunk as dead | `Done` |
 //! | [`Free`](Request::Free) | release a chunk's memory | `Done` |
 //! | [`Expire`](Request::Expire) | change when a complete chunk expires | `Done`, `NotFound` |
@@ -32,6 +32,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     copy::Target,
+    disk_report::DiskReport,
     frame::{Frame, FrameError, Header, Kind, MAX_PAYLOAD},
     id::{ChunkId, WriteId},
     inventory::Expiry,
@@ -212,11 +213,11 @@ pub enum Reply {
     NotFound,
     /// The node has no space for the unit.
     Full,
-    /// The chunk is missing units, and was not completed.
+    /// The chunk is missing units, and was not completed. Or the unit does not match its checksum, and was not stored.
     Incomplete,
-    /// The chunk is already complete or dead, and accepts no more units.
+    /// The chunk is already complete or dead, or has another unit with that number.
     Conflict,
-    /// A relay has no link to the member.
+    /// A relay has no link to the member, or the member cannot run the request now.
     Unreachable,
     /// The member did not reply to the relay in time.
     Late,
@@ -291,6 +292,17 @@ statuses!(
     Late = 6
 );
 
+/// The whole reply to a `Ping`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PingReply {
+    /// The node's statistics.
+    #[serde(flatten)]
+    pub report: NodeReport,
+    /// The chunks of which a read has failed twice since the last reply.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub damaged: Vec<ChunkId>,
+}
+
 /// The statistics that a node returns as JSON for each `Ping`. The proxy exports them, because a
 /// Prometheus scrape of the node would wake it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -327,6 +339,9 @@ pub struct NodeReport {
     pub resident_bytes: u64,
     /// Memory of deleted chunks that is kept for the next writes.
     pub spare_bytes: u64,
+    /// The state of the disk, if the node has one and has measured it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disk: Option<DiskReport>,
 }
 
 #[cfg(test)]

@@ -93,6 +93,17 @@ impl Record {
     /// The prefix of a strong validator that has more than the ETag, which then follows a space.
     pub const STRONG_REVISED: char = 'V';
 
+    /// Returns the record by which the leader relays a value of the cache itself.
+    pub fn of_value(id: Version, size: u64) -> Self {
+        Self {
+            id,
+            size,
+            page_bytes: PAGE_BYTES,
+            origin: None,
+            validator: None,
+        }
+    }
+
     /// Returns the record of an object that was [declared](FetchRequest::Declare).
     pub fn supplied(id: Version, size: u64, page_bytes: u64, origin: u64) -> Self {
         Self {

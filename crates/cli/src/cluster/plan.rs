@@ -44,6 +44,8 @@ pub struct Plan {
     pub memory: ByteSize,
     /// The nodes of other classes.
     pub classes: Vec<ClassPlan>,
+    /// The share of their file system that disk nodes leave free.
+    pub keep_free_percent: u8,
     /// The time without requests after which a node is stopped.
     pub idle_window: Duration,
     /// The address for Redis clients.
@@ -139,6 +141,7 @@ impl Plan {
             .context("cannot start nodes")?
             .without(SECRET_FILE)
             .env("INFINICACHE_NODE_MEMORY", self.memory.0)
+            .env("INFINICACHE_KEEP_FREE_PERCENT", self.keep_free_percent)
             .env("INFINICACHE_LISTEN_ADDRESS", "127.0.0.1")
             .env("INFINICACHE_DIRECT_LISTEN", self.redis.ip())
             .env("INFINICACHE_DIRECT_ADVERTISE", self.announced_ip)
@@ -284,6 +287,7 @@ pub(super) mod tests {
         let flags = command.get_matches_from(["up"].into_iter().chain(flags.split_whitespace()));
         Plan {
             classes: Vec::new(),
+            keep_free_percent: 20,
             nodes: 3,
             data: 2,
             parity: 1,

@@ -13,26 +13,36 @@ pub fn warnings(plan: &Plan) -> Vec<String> {
     let machine = Some(memory::machine_bytes()).filter(|bytes| *bytes > 0);
     let available = machine.into_iter().chain(memory::container_limit()).min();
     let mut warnings = warnings_with(plan, available);
-    warnings.extend(plan.classes.iter().filter_map(too_little_disk));
+    for class in &plan.classes {
+        warnings.extend(too_little_disk(class, plan.keep_free_percent));
+    }
     warnings
 }
 
-fn too_little_disk(class: &ClassPlan) -> Option<String> {
+fn too_little_disk(class: &ClassPlan, keep_free_percent: u8) -> Option<String> {
     // The directory may not exist yet.
     let directory = path::absolute(class.directory.as_ref()?).ok()?;
     let disk = directory.ancestors().find_map(|it| statvfs(it).ok())?;
     let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+    let margin = disk.f_blocks.saturating_mul(disk.f_frsize) / 100 * u64::from(keep_free_percent);
     let needed = class.size.0.saturating_mul(class.nodes as u64);
-    (needed > free).then(|| {
-        format!(
-            "the {} nodes can take {}, but {} has {} free: lower {}, or name another directory",
-            class.class,
-            human::bytes(needed),
-            directory.display(),
-            human::bytes(free),
-            class.flag(),
+    let (limit, flag) = if needed > free {
+        (String::new(), class.flag())
+    } else if needed > free.saturating_sub(margin) {
+        (
+            format!(", and they leave {} free", human::bytes(margin)),
+            format!("--keep-free-percent or {}", class.flag()),
         )
-    })
+    } else {
+        return None;
+    };
+    Some(format!(
+        "the {} nodes can take {}, but {} has {} free{limit}: lower {flag}, or name another directory",
+        class.class,
+        human::bytes(needed),
+        directory.display(),
+        human::bytes(free),
+    ))
 }
 
 fn warnings_with(plan: &Plan, available_bytes: Option<u64>) -> Vec<String> {
@@ -113,12 +123,28 @@ mod tests {
 
     #[test]
     fn disks_are_compared_with_the_free_space() {
-        let warning = |size| too_little_disk(&format!("disk=3x{size}:new/disks").parse().unwrap());
-        assert_eq!(warning("1MiB"), None);
-        assert!(warning("1000TiB").unwrap().contains("lower --class disk,"));
+        let warning = |size, keep_free_percent| {
+            let class = format!("disk=3x{size}:new/disks").parse().unwrap();
+            too_little_disk(&class, keep_free_percent)
+        };
+        assert_eq!(warning("1MiB", 0), None);
+        assert!(
+            warning("1MiB", 100)
+                .unwrap()
+                .contains("--keep-free-percent")
+        );
+        assert!(
+            warning("1000TiB", 0)
+                .unwrap()
+                .contains("lower --class disk,")
+        );
         let disks: Disks = "1000TiB:new/disks".parse().unwrap();
         let class = disks.class(500, Code::new(10, 2).unwrap()).unwrap();
-        assert!(too_little_disk(&class).unwrap().contains("lower --disks,"));
+        assert!(
+            too_little_disk(&class, 0)
+                .unwrap()
+                .contains("lower --disks,")
+        );
     }
 
     #[test]

@@ -9,6 +9,7 @@ use clap::{
 };
 use infinicache_daemon::{ByteSize, parse_duration};
 use infinicache_engine::Code;
+use infinicache_node::config::KEEP_FREE_PERCENT;
 use infinicache_proxy::{
     check_preload_file,
     config::{GatewayOptions, TierOptions, TlsOptions},
@@ -114,6 +115,16 @@ pub struct Up {
         value_name = "NODES"
     )]
     classes: Vec<ClassPlan>,
+
+    /// Share of their file system that disk nodes leave free
+    #[arg(
+        long,
+        env = "INFINICACHE_KEEP_FREE_PERCENT",
+        default_value_t = KEEP_FREE_PERCENT,
+        value_parser = clap::value_parser!(u8).range(0..100),
+        value_name = "PERCENT"
+    )]
+    keep_free_percent: u8,
 
     /// Stop a node after this long without requests; the proxy keeps nodes with data running
     #[arg(
@@ -365,6 +376,7 @@ impl Up {
             min_nodes: self.min_nodes,
             memory,
             classes: self.classes,
+            keep_free_percent: self.keep_free_percent,
             idle_window: self.idle_window,
             redis: (self.bind, self.port).into(),
             admin: (self.bind, self.admin_port).into(),

@@ -42,6 +42,7 @@ impl NewCache {
         let mut up = command(redis, admin);
         up.current_dir(&directory)
             .env("AWS_EC2_METADATA_DISABLED", "true")
+            .env("INFINICACHE_KEEP_FREE_PERCENT", "0")
             .arg(format!("--bucket=models=file://{}", origin.display()))
             .arg(format!("--s3-port={s3}"))
             .args(flags);

@@ -277,7 +277,7 @@ impl FakeProxy {
             ["IC.RELEASE", _] => return ok,
             ["DEL", key] => BytesFrame::Integer(i64::from(pool.forget(key))),
             ["EXISTS", key] => BytesFrame::Integer(i64::from(pool.found(key).is_some())),
-            _ => BytesFrame::Error("ERR unknown command".into()),
+            _ => BytesFrame::Error(format!("ERR unknown command '{}'", words[0]).into()),
         })
     }
 

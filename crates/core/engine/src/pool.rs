@@ -138,9 +138,9 @@ pub trait Pool: Clone + Send + Sync + 'static {
     /// Records a fault that a read encountered.
     fn note(&self, incident: Incident);
 
-    /// Returns whether a commit may start once the units were [sent](NodeLink::call_noting), before their
+    /// Returns whether the commit of a write may start once the units were [sent](NodeLink::call_noting), before their
     /// acknowledgements. Its requests then either follow them on the same links, or wait for late ones.
-    fn commits_in_order(&self) -> bool {
+    fn commits_in_order(&self, _write: WriteId) -> bool {
         false
     }
 

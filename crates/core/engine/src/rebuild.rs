@@ -17,7 +17,7 @@ use crate::{
     error::Error,
     pool::{Holders, Pool},
     read::{fetch, reserve, stripe_memory},
-    unit::put,
+    unit::{Unit, put},
 };
 
 /// The number of stripes rebuilt concurrently.
@@ -53,7 +53,8 @@ pub async fn rebuild<P: Pool, F: Holders>(
                     return;
                 }
                 let chunk = found.write().chunk(index);
-                let reply = put(pool, chunk, member, stripe, unit, None, || ()).await;
+                let unit = Unit::new(chunk, stripe, unit);
+                let reply = put(pool, chunk, member, stripe, unit, || ()).await;
                 if !matches!(reply, Reply::Done { .. }) {
                     failed.store(true, Relaxed);
                 }

@@ -13,21 +13,39 @@ use crate::{link::NodeLink, pool::Pool};
 const FULL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(320));
 const FULL_RETRIES: u32 = 7;
 
-/// Sends one unit to `member`, and calls `sent` once it is queued. Computes its checksum unless that is `known`.
+/// A unit, and its checksum from when the writer first saw it.
+#[derive(Clone, Debug)]
+pub(crate) struct Unit {
+    pub(crate) bytes: Bytes,
+    pub(crate) checksum: u64,
+}
+
+impl Unit {
+    pub(crate) fn new(chunk: ChunkId, stripe: u32, bytes: Bytes) -> Self {
+        let checksum = checksum(chunk, stripe, &bytes);
+        Self { bytes, checksum }
+    }
+
+    /// Returns whether the bytes have changed. A library's caller can do that to its buffer.
+    pub(crate) fn has_changed(&self, chunk: ChunkId, stripe: u32) -> bool {
+        checksum(chunk, stripe, &self.bytes) != self.checksum
+    }
+}
+
+/// Sends one unit to `member`, and calls `sent` once it is queued.
 pub(crate) fn put<P: Pool, F: FnOnce() + Send>(
     pool: &P,
     chunk: ChunkId,
     member: MemberId,
     stripe: u32,
-    unit: Bytes,
-    known: Option<u64>,
+    unit: Unit,
     sent: F,
 ) -> impl Future<Output = Reply> + Send + use<P, F> {
     let request = Request::Put {
         chunk,
         unit: stripe,
-        checksum: known.unwrap_or_else(|| checksum(chunk, stripe, &unit)),
-        bytes: unit,
+        checksum: unit.checksum,
+        bytes: unit.bytes,
     };
     let link = pool.link(member);
     async move {

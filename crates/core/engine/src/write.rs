@@ -11,6 +11,9 @@
 //! had acknowledged are rebuilt from the other chunks before the commit. At most p chunks may be
 //! missing such units, so every stripe can always be reconstructed.
 //!
+//! The source may be a caller's buffer, which can change. So a data unit gets its one checksum before the parity is
+//! computed, and is verified against it afterwards, usually by its node. A stored stripe thus matches its parity.
+//!
 //! Nothing is visible before [`Upload::commit`]. Dropping an upload aborts it.
 
 mod commit;
@@ -33,7 +36,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use infinicache_erasure::{Code, Coder, Geometry, UNIT_MAX};
 use infinicache_host::{blank, clock};
-use infinicache_wire::{MAX_PAYLOAD, MemberId, Reply, WriteId, checksum::hasher};
+use infinicache_wire::{MAX_PAYLOAD, MemberId, Reply, WriteId, checksum, checksum::hasher};
 use tokio::time;
 use tracing::debug;
 
@@ -45,7 +48,7 @@ use crate::{
     read::{reserve, stripe_memory, stripes_in_flight},
     rebuild::rebuild,
     source::{Chained, DynSource, Source},
-    unit::put,
+    unit::{Unit, put},
 };
 
 /// A unit must fit in a frame's payload.
@@ -166,7 +169,7 @@ struct Chunk {
     /// The time of the first failure since a unit was last acknowledged.
     failing_since: Option<Instant>,
     /// Units sent but not acknowledged, by stripe.
-    unacknowledged: BTreeMap<u32, Bytes>,
+    unacknowledged: BTreeMap<u32, Unit>,
 }
 
 impl Chunk {
@@ -304,7 +307,7 @@ impl<P: Pool> Upload<P> {
             let end = geometry.stripe_offset(stripe) + geometry.stripe_len(stripe) as u64;
             let mut memory = self.stripe_memory().await?;
             let mut units = Vec::with_capacity(geometry.code().data());
-            let mut sent = 0;
+            let mut sent = Vec::new();
             // Read small units in one call.
             let together = UNIT_MAX / geometry.unit_len(stripe, 0);
             for first in (0..geometry.code().data()).step_by(together) {
@@ -321,13 +324,19 @@ impl<P: Pool> Upload<P> {
                 let mut piece = memory.split(length).hold(piece);
                 units.extend(lengths.map(|length| piece.split_to(length)));
                 if end == size && self.reserve(end, false).await? {
-                    (sent..units.len())
-                        .for_each(|index| self.send(index, stripe, units[index].clone(), None));
-                    sent = units.len();
+                    for (index, bytes) in units.iter().enumerate().skip(sent.len()) {
+                        let unit = self.unit(index, stripe, bytes.clone());
+                        self.send(index, stripe, unit.clone());
+                        sent.push(unit);
+                    }
                 }
             }
             self.reserve(end, true).await?;
-            self.send_stripe(stripe, &units, sent, memory);
+            self.send_stripe(stripe, &units, sent.len(), memory);
+            // Their nodes may have verified these before the parity was computed.
+            for (index, unit) in sent.iter().enumerate() {
+                self.check_unchanged(index, stripe, unit)?;
+            }
         }
         self.prepare_commit().await?;
         Ok(self)
@@ -431,10 +440,20 @@ impl<P: Pool> Upload<P> {
         let zeros = blank::bytes(length);
         // Shorter units stay in the processor's cache anyway.
         let is_fused = length == UNIT_MAX && zeros.is_none();
-        let mut hashers = Vec::new();
+        let unsent = sent..units.len();
+        let (mut hashers, mut checksums) = (Vec::new(), Vec::new());
         if is_fused {
-            hashers
-                .extend((sent..units.len()).map(|index| hasher(self.write.chunk(index), stripe)));
+            hashers.extend(
+                unsent
+                    .clone()
+                    .map(|index| hasher(self.write.chunk(index), stripe)),
+            );
+        } else {
+            checksums.extend(
+                unsent
+                    .clone()
+                    .map(|index| checksum(self.write.chunk(index), stripe, &units[index])),
+            );
         }
         let data: Vec<&[u8]> = units.iter().map(|unit| &unit[..]).collect();
         let mut hash = |span: Range<usize>| {
@@ -449,33 +468,47 @@ impl<P: Pool> Upload<P> {
                 parity.into_iter().map(Bytes::from).collect()
             }
         };
-        let mut checksums = hashers.iter().map(Hasher::finish);
-        for (index, unit) in units.iter().enumerate().skip(sent) {
-            self.send(index, stripe, unit.clone(), checksums.next());
+        checksums.extend(hashers.iter().map(Hasher::finish));
+        for (index, checksum) in unsent.zip(checksums) {
+            let bytes = units[index].clone();
+            self.send(index, stripe, Unit { bytes, checksum });
         }
-        for (index, unit) in (code.data()..).zip(parity) {
-            self.send(index, stripe, memory.split(length).hold(unit), None);
+        for (index, bytes) in (code.data()..).zip(parity) {
+            let unit = self.unit(index, stripe, memory.split(length).hold(bytes));
+            self.send(index, stripe, unit);
         }
     }
 
-    fn send(&mut self, index: usize, stripe: u32, unit: Bytes, checksum: Option<u64>) {
-        if unit.is_empty() {
+    fn unit(&self, index: usize, stripe: u32, bytes: Bytes) -> Unit {
+        Unit::new(self.write.chunk(index), stripe, bytes)
+    }
+
+    fn check_unchanged(&self, index: usize, stripe: u32, unit: &Unit) -> Result<(), Error> {
+        if unit.has_changed(self.write.chunk(index), stripe) {
+            let text = "the buffer changed while it was being stored";
+            return Err(io::Error::new(io::ErrorKind::InvalidData, text).into());
+        }
+        Ok(())
+    }
+
+    fn send(&mut self, index: usize, stripe: u32, unit: Unit) {
+        if unit.bytes.is_empty() {
             return;
         }
         let chunk = &mut self.chunks[index];
         chunk.next = stripe + 1;
         chunk.unacknowledged.insert(stripe, unit.clone());
         if !chunk.down {
-            self.put(index, stripe, unit, checksum);
+            self.put(index, stripe, unit);
         }
     }
 
-    fn put(&mut self, index: usize, stripe: u32, unit: Bytes, checksum: Option<u64>) {
+    fn put(&mut self, index: usize, stripe: u32, unit: Unit) {
         let unsent = self.unsent.clone();
         let sent = move || drop(unsent);
         let chunk = self.write.chunk(index);
         let member = self.chunks[index].member;
-        let putting = put(&self.pool, chunk, member, stripe, unit, checksum, sent);
+        let putting = put(&self.pool, chunk, member, stripe, unit, sent);
         self.steps.push(Pending {
             unit_of: Some(index),
             step: Box::pin(async move {
@@ -554,6 +587,10 @@ impl<P: Pool> Upload<P> {
                     }
                     reply => {
                         let member = chunk.member;
+                        // Every other node would reject it too.
+                        if let Some(unit) = self.chunks[index].unacknowledged.get(&stripe) {
+                            self.check_unchanged(index, stripe, unit)?;
+                        }
                         debug!(write = %self.write, index, %member, ?reply, "node failed to store chunk");
                         self.replace_member(index)
                     }
@@ -565,7 +602,7 @@ impl<P: Pool> Upload<P> {
                 chunk.down = false;
                 let again = chunk.unacknowledged.clone();
                 for (stripe, unit) in again {
-                    self.put(index, stripe, unit, None);
+                    self.put(index, stripe, unit);
                 }
                 Ok(())
             }

@@ -13,8 +13,8 @@ use infinicache_engine::MuxLink;
 use infinicache_host::{clock, hash::IdState};
 use infinicache_platform::Site;
 use infinicache_wire::{
-    InstanceId, MemberId, NodeClass, Request, Version, frame::NO_REPLY_ID, handshake::Hello,
-    message::NodeReport,
+    ChunkId, InstanceId, MemberId, NodeClass, Request, Version, frame::NO_REPLY_ID,
+    handshake::Hello, message::NodeReport,
 };
 use parking_lot::Mutex;
 
@@ -22,6 +22,9 @@ use self::{link::MemberLink, memory::MemberMemory};
 
 /// How long a disk counts as failing after an error.
 const DISK_PROBATION: Duration = Duration::from_mins(10);
+
+/// The most reported chunks of a member that wait to be verified. They cover 13 GiB of a model's pages, with 10+2.
+const MAX_UNVERIFIED_CHUNKS: usize = 16_384;
 
 /// A hash of a host's name, which is cheap to copy and compare.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -70,6 +73,8 @@ pub struct Member {
     report: Mutex<NodeReport>,
     /// The time of the last report with new disk errors.
     disk_failed: Mutex<Option<Instant>>,
+    /// The chunks that it has reported as damaged, and that have not been verified yet.
+    damaged: Mutex<Vec<ChunkId>>,
     site: Mutex<Site>,
 }
 
@@ -102,6 +107,7 @@ impl Member {
                 ..NodeReport::default()
             }),
             disk_failed: Mutex::new(None),
+            damaged: Mutex::default(),
             site: Mutex::new(Site {
                 host: hello.host.clone(),
                 zone: hello.zone.clone(),
@@ -280,10 +286,32 @@ impl Member {
         }
     }
 
-    /// Returns whether its disk has recently been full, timed out or returned an error or wrong bytes.
-    pub fn has_failing_disk(&self) -> bool {
-        self.disk_failed
+    /// Remembers chunks that it has reported as damaged. The scrub of the whole disk finds those beyond the limit.
+    pub(crate) fn add_damaged(&self, chunks: Vec<ChunkId>) {
+        let mut damaged = self.damaged.lock();
+        damaged.extend(chunks);
+        damaged.truncate(MAX_UNVERIFIED_CHUNKS);
+    }
+
+    /// Returns the chunks that it has reported as damaged since the last call.
+    pub fn take_damaged(&self) -> Vec<ChunkId> {
+        std::mem::take(&mut self.damaged.lock())
+    }
+
+    /// Returns whether it takes no chunks now, because its disk is full or fails writes.
+    pub fn refuses_writes(&self) -> bool {
+        self.report
             .lock()
-            .is_some_and(|at| clock::now() < at + DISK_PROBATION)
+            .disk
+            .is_some_and(|disk| !disk.is_writable)
+    }
+
+    /// Returns whether its disk refuses writes, or has recently timed out or returned an error or wrong bytes.
+    pub fn has_failing_disk(&self) -> bool {
+        self.refuses_writes()
+            || self
+                .disk_failed
+                .lock()
+                .is_some_and(|at| clock::now() < at + DISK_PROBATION)
     }
 }

@@ -4,6 +4,9 @@
 //! again and continues where it was. [`ReadRetry`] limits the attempts between two pieces. If the
 //! key has another version by then, a caller that has passed nothing on may
 //! [restart](ReadFailure::restart) with that.
+//!
+//! If the bytes are not where the leader says, the leader is asked to read them. Only it can confirm the damage, drop
+//! the value, or turn to its origin or backup. So a miss is always the leader's answer, and never a reader's guess.
 
 use std::{io, ops::Range, sync::Arc, time::Duration};
 
@@ -12,7 +15,7 @@ use infinicache_engine::{
     Error, Holders, Pool, ReadError, ReadRetry, Reader,
     read::{fetch, read_into, reserve, stripe_memory},
 };
-use infinicache_host::{blank, boxed, clock};
+use infinicache_host::{blank, boxed, clock, fail_point};
 use infinicache_pages::{HeldPages, Origins, Pages};
 use infinicache_wire::{
     decode::LARGE_PAYLOAD,
@@ -321,29 +324,61 @@ impl ValueReader {
         self.leader.forget_lease(&key);
         let is_early = matches!(error, Error::TimedOut(_)) && self.timeout() < self.options.timeout;
         self.failures += 1;
-        let current = if is_early {
+        self.found = if is_early {
             self.locate(key).await?
         } else if matches!(error, Error::Lost { .. }) {
             let current = self.locate(key).await?;
-            let (before, now) = (self.found.located(), current.located());
-            let has_moved = (before.write, &before.members) != (now.write, &now.members);
-            let failure = if has_moved {
-                ReadError::Replaced(error)
+            let error = if self.leader_decides() {
+                not_where_located()
             } else {
-                // Chunks are missing, and the leader may not have noticed yet.
-                ReadError::Transient(error)
+                error
             };
-            retry.wait(failure).await?;
-            current
+            if self.has_moved(&current) {
+                retry.wait(ReadError::Replaced(error)).await?;
+                current
+            } else if self.may_relay(&current) {
+                current.relayed()
+            } else {
+                // The leader drops a lost value only once its key is unlocked.
+                retry.wait(ReadError::Transient(error)).await?;
+                current
+            }
         } else if self.found.located().record.is_none() {
             retry.wait(error.into()).await?;
+            let current = self.locate(key).await?;
+            // The origin does not have to wait for hung disks or nodes.
+            if current.located().has_origin && !self.has_moved(&current) && self.may_relay(&current)
+            {
+                current.relayed()
+            } else {
+                current
+            }
+        } else if error.is_unsupported() && self.leader.knows_pages() {
+            self.leader.stop_using_pages();
             self.locate(key).await?
         } else {
             // A reader of extents has done its own retries.
             return Err(error.into());
         };
-        self.found = current;
         Ok(())
+    }
+
+    /// Returns whether `current` has other chunks or members than the last attempt had.
+    fn has_moved(&self, current: &LocatedValue) -> bool {
+        let (before, now) = (self.found.located(), current.located());
+        (before.write, &before.members) != (now.write, &now.members)
+    }
+
+    /// Returns whether the leader can relay `current`, and the last attempt has not asked it to.
+    fn may_relay(&self, current: &LocatedValue) -> bool {
+        self.found.located().record.is_none()
+            && current.located().record.is_none()
+            && self.leader_decides()
+    }
+
+    /// Returns whether the leader can read a value for others. That of release 0.1.0 cannot.
+    fn leader_decides(&self) -> bool {
+        self.leader.knows_pages() && !fail_point("leader_decides_misses")
     }
 
     /// Returns the current location of this version.
@@ -367,6 +402,11 @@ impl ValueReader {
         }
         Ok(current)
     }
+}
+
+/// Returns the error for a value whose chunks are missing although the leader still has it. It is not a miss.
+fn not_where_located() -> Error {
+    Error::Unreachable("the value's chunks are not where the leader has them".into())
 }
 
 #[boxed]

@@ -179,7 +179,7 @@ async fn reserve_somewhere(
 
 fn has_smaller_successor(cache: &Maintenance, source: &Member) -> bool {
     let successor = cache.nodes.availability().successor(source);
-    successor.is_some_and(|successor| successor.memory.capacity() < source.memory.capacity())
+    successor.is_some_and(|successor| successor.memory.configured() < source.memory.configured())
 }
 
 /// Evicts an object that fits nowhere, if the cache is being shrunk. Returns whether it did.

@@ -4,10 +4,11 @@
 //! not used recently. It reads a unit only if its node does not confirm it. If the unit is missing or does not
 //! match its writer's checksum, the chunk is treated as lost and repair rebuilds it.
 //!
-//! Fronts and clients do not report the damage that they read around. So after an error, all chunks on that disk are
-//! verified, also those in use.
+//! Fronts and clients do not report the damage that they meet, but disk nodes do. The chunks that a node names are
+//! verified at once. Damage is rarely alone, so all other chunks on that disk follow, also those in use.
 
 use std::{
+    collections::BTreeMap,
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -15,10 +16,11 @@ use std::{
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream};
 use infinicache_engine::{Holders, Incident, NodeLink, Pool};
+use infinicache_host::{clock, sync_point, task};
 use infinicache_objects::{Object, ObjectRef};
 use infinicache_pool::Member;
 use infinicache_transfers::Rate;
-use infinicache_wire::{ChunkId, MemberId, Reply, Request, checksum};
+use infinicache_wire::{ChunkId, MemberId, Reply, Request, WriteId, checksum};
 use tokio::time;
 use tracing::warn;
 
@@ -35,6 +37,15 @@ const FAILING_DISK_RATE: Rate = Rate::Fixed(128 << 20);
 
 /// The pause between rounds, and while the cache is not serving requests.
 const PAUSE: Duration = Duration::from_secs(10);
+
+/// The shortest pause between searches for the objects of reported chunks.
+const REPORT_PAUSE: Duration = Duration::from_millis(250);
+
+/// That pause as a multiple of the last search, so that a large catalog takes at most a tenth of a core.
+const REPORT_PAUSE_FACTOR: u32 = 10;
+
+/// The number of objects whose reported chunks are verified concurrently.
+const PARALLEL_REPORTS: usize = 16;
 
 /// The minimum cost of a unit in bytes, so that many small objects do not cause a burst.
 const MIN_COST: u64 = 4 << 10;
@@ -57,6 +68,50 @@ pub(crate) async fn run(cache: Maintenance, rate: Rate) {
     loop {
         time::sleep(PAUSE).await;
         round(&cache, rate, None).await;
+    }
+}
+
+/// Verifies the chunks that their members have reported as damaged. Never returns.
+pub(crate) async fn check_reported_chunks(cache: Maintenance) {
+    let mut searched = Duration::ZERO;
+    loop {
+        time::sleep(clock::until_tick(REPORT_PAUSE).max(searched * REPORT_PAUSE_FACTOR)).await;
+        searched = Duration::ZERO;
+        if cache.objects.check_open().is_err() {
+            continue;
+        }
+        let mut reported = BTreeMap::<WriteId, Vec<MemberId>>::new();
+        for member in cache.nodes.members().all() {
+            for chunk in member.take_damaged() {
+                reported.entry(chunk.write).or_default().push(member.id);
+            }
+        }
+        if reported.is_empty() {
+            continue;
+        }
+        sync_point("search_reported").await;
+        let (objects, began) = (cache.objects.clone(), clock::now());
+        // This visits every object, so it must not run on a thread that serves clients.
+        let searching = task::spawn_blocking(move || {
+            let mut found = Vec::new();
+            objects.catalog().for_each(|object| {
+                if let Some(members) = reported.remove(&object.write()) {
+                    found.push((Arc::downgrade(&object), members));
+                }
+            });
+            found
+        });
+        let found = searching.await.unwrap_or_default();
+        searched = clock::now() - began;
+        // A report is no proof: the chunk may have been rebuilt on the same member since.
+        let cache = &cache;
+        let verifying = stream::iter(found).for_each_concurrent(
+            PARALLEL_REPORTS,
+            |(object, members)| async move {
+                scrub(cache, &object, u64::MAX, Some(&members)).await;
+            },
+        );
+        verifying.boxed().await;
     }
 }
 

@@ -69,6 +69,7 @@ impl Maintenance {
         tasks.spawn(scale_down::run(cache(), scale_down, duties.clone()));
         tasks.spawn(pool_deletion::run(cache(), duties));
         tasks.spawn(scrub::run(cache(), settings.scrub_bytes_per_second));
+        tasks.spawn(scrub::check_reported_chunks(cache()));
         tasks.spawn(scrub::check_failing_disks(cache()));
     }
 

@@ -11,20 +11,14 @@ use infinicache_engine::Error;
 use infinicache_objects::{Change, Object, Objects, ValueReader};
 use infinicache_pages::{Body, Chunks, Directory, Page, PageError, PageQuery};
 use infinicache_tiers::{Backup, BlobReader, TierError};
-use infinicache_wire::pages::{Intent, PAGE_BYTES, Record};
+use infinicache_wire::pages::{Intent, Record};
 use tracing::warn;
 
 use crate::parking::Parking;
 
 /// Returns the record by which a value in the backing store is read.
 pub fn parked_record(object: &Object) -> Record {
-    Record {
-        id: object.version(),
-        size: object.size(),
-        page_bytes: PAGE_BYTES,
-        origin: None,
-        validator: None,
-    }
+    Record::of_value(object.version(), object.size())
 }
 
 /// Returns `range` of a parked or backed-up object, or `None` if it is neither.

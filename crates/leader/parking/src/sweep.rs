@@ -59,7 +59,7 @@ impl<'a> ParkingSweep<'a> {
         if object.residence.is_backed_up() {
             self.backed_up.objects += 1;
             self.backed_up.bytes += object.size();
-            if is_on_nodes && (overdue.is_some() || object.chunks_left() < object.code().data()) {
+            if is_on_nodes && (overdue.is_some() || object.is_lost()) {
                 objects.park(object);
             }
         } else if is_on_nodes

@@ -20,7 +20,7 @@ impl Transfers {
     ///
     /// # Errors
     ///
-    /// Fails if the value cannot be read or written. It is unchanged in that case.
+    /// Fails if the value cannot be read or written, or would lose parity. It is unchanged in that case.
     pub async fn migrate(
         &self,
         objects: &Objects,
@@ -32,7 +32,7 @@ impl Transfers {
             .await
     }
 
-    /// Like [`Self::migrate`], but evicts nothing and does not reduce the value's parity.
+    /// Like [`Self::migrate`], but evicts nothing.
     ///
     /// # Errors
     ///

@@ -2,67 +2,45 @@
 
 use std::{
     fmt::Debug,
-    fs::File,
     io::{self, IoSliceMut},
-    os::unix::fs::FileExt,
+    ops::Range,
 };
-
-use infinicache_host::task;
 
 /// What a piece of work does with the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
     /// It reads this many bytes.
     Read(usize),
-    /// It writes this many bytes.
+    /// It changes the file, and writes this many bytes.
     Write(usize),
 }
 
-/// The file of a disk node. All methods but [`Self::dispatch`] may block for any time.
+/// The space on a file system.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Space {
+    /// A number that is the same for all nodes on this file system, and for no others.
+    pub file_system: u64,
+    /// Its size in bytes.
+    pub total_bytes: u64,
+    /// The bytes that files can still take.
+    pub available_bytes: u64,
+}
+
+/// The file of a disk node. All methods but [`Self::dispatch`] may block for any time, and fail with the file
+/// system's error.
 pub trait Device: Debug + Send + Sync {
     /// Starts `work`, which calls the other methods, on a thread that may block.
     fn dispatch(&self, access: Access, work: Box<dyn FnOnce() + Send>);
 
     /// Fills `parts` from `offset` on, and returns the number of bytes read.
-    ///
-    /// # Errors
-    ///
-    /// Returns the file system's error.
     fn read_at(&self, parts: &mut [IoSliceMut<'_>], offset: u64) -> io::Result<usize>;
 
-    /// Writes all `bytes` at `offset`.
-    ///
-    /// # Errors
-    ///
-    /// Returns the file system's error. Some of the bytes may have been written.
+    /// Writes all `bytes` at `offset`. Once it has succeeded, the write cannot fail any more.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
-}
 
-/// A real file.
-#[derive(Debug)]
-pub(crate) struct FileDevice {
-    file: File,
-}
+    /// Returns the blocks of `range` to the file system.
+    fn discard(&self, range: Range<u64>) -> io::Result<()>;
 
-impl FileDevice {
-    pub(crate) fn new(file: File) -> Self {
-        // A file system that refuses this goes through the page cache, which the kernel reclaims.
-        #[cfg(target_os = "linux")]
-        let _ = rustix::fs::fcntl_setfl(&file, rustix::fs::OFlags::DIRECT);
-        Self { file }
-    }
-}
-
-impl Device for FileDevice {
-    fn dispatch(&self, _: Access, work: Box<dyn FnOnce() + Send>) {
-        task::spawn_blocking(work);
-    }
-
-    fn read_at(&self, parts: &mut [IoSliceMut<'_>], offset: u64) -> io::Result<usize> {
-        Ok(rustix::io::preadv(&self.file, parts, offset)?)
-    }
-
-    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.file.write_all_at(bytes, offset)
-    }
+    /// Returns the space on the file system.
+    fn space(&self) -> io::Result<Space>;
 }

@@ -24,6 +24,15 @@ pub(crate) fn get(store: &Store, chunk: ChunkId, number: u32) -> Option<WantedUn
     })
 }
 
+/// Returns whether any unit of a chunk is still in memory, where a failed write would lose it.
+pub(crate) fn is_being_written(store: &Store, id: ChunkId, units: u32) -> bool {
+    let Some(chunk) = store.chunks.get(&id) else {
+        return false;
+    };
+    let mut held = (0..units).map_while(|number| chunk.units.get(number));
+    held.any(|unit| !matches!(unit.payload, Payload::Own(Medium::Disk(_))))
+}
+
 /// Releases the memory of the unit with this checksum, if it is still in memory. The unit then
 /// refers to its `written` location. If the write failed, its whole chunk is freed.
 pub(crate) fn finish_write(

@@ -17,7 +17,7 @@ use crate::disk::DiskUnit;
 pub struct StoredUnit {
     /// The unit's data.
     pub bytes: Bytes,
-    /// The writer's checksum. The store does not verify it.
+    /// The writer's checksum.
     pub checksum: u64,
 }
 

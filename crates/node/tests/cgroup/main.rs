@@ -163,7 +163,7 @@ fn put_bytes(sequence: u64, bytes: Bytes) -> Request {
     Request::Put {
         chunk: chunk(sequence),
         unit: 0,
-        checksum: 0,
+        checksum: infinicache_wire::checksum(chunk(sequence), 0, &bytes),
         bytes,
     }
 }

@@ -12,7 +12,6 @@ use infinicache_wire::{
     Attributes, Version,
     control::{Located, StoredExtent},
     pages::PageSource,
-    write_back::UNFLUSHED,
 };
 
 use crate::body::ByteStream;
@@ -155,8 +154,6 @@ impl Object {
             pages: Some(readers.pages.clone()),
             ..ReadOptions::new(READ_TIMEOUT)
         };
-        let attributes = self.found.located().attributes.as_ref();
-        let is_unflushed = attributes.is_some_and(|attributes| attributes.get(UNFLUSHED).is_some());
         let leader = readers.leader.clone();
         let mut download = Download {
             is_sequential: record.is_some_and(|it| it.source() == PageSource::OriginInOnePass),
@@ -164,15 +161,8 @@ impl Object {
             readers,
             pieces: Vec::new().into_iter(),
         };
-        match download.refill().await {
-            Ok(()) => Ok(stream::try_unfold(download, Download::next).fuse().boxed()),
-            // Only the leader may declare an acknowledged write lost. Until then its nodes may return.
-            Err(ReadFailure::Failed(Error::Lost { .. })) if is_unflushed => {
-                let reason = "the nodes that hold this unflushed object are unreachable";
-                Err(Error::Unreachable(reason.into()).into())
-            }
-            Err(failure) => Err(failure),
-        }
+        download.refill().await?;
+        Ok(stream::try_unfold(download, Download::next).fuse().boxed())
     }
 }
 

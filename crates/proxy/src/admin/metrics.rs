@@ -27,14 +27,15 @@ const TENANT_METRICS: [Row<TenantUsage, Option<u64>>; 4] = [
 ];
 
 #[rustfmt::skip]
-const NODE_METRICS: [Row<Member, u64>; 15] = [
+const NODE_METRICS: [Row<Member, u64>; 16] = [
     ("infinicache_node_placed_bytes", "Bytes that the proxy has placed on the node", |it| it.memory.used()),
-    ("infinicache_node_capacity_bytes", "Capacity of the node", |it| it.report().capacity_bytes),
+    ("infinicache_node_capacity_bytes", "Capacity of the node", |it| it.memory.capacity()),
     ("infinicache_node_used_bytes", "Bytes stored on the node", |it| it.report().used_bytes),
     ("infinicache_node_pending_bytes", "Bytes of writes in progress", |it| it.report().pending_bytes),
     ("infinicache_node_dead_bytes", "Bytes deleted but not yet freed", |it| it.report().dead_bytes),
     ("infinicache_node_spare_bytes", "Memory of deleted chunks that is kept for the next writes", |node| node.report().spare_bytes),
     ("infinicache_node_disk_errors_total", "Failed disk reads and writes", |it| it.report().disk_errors),
+    ("infinicache_node_refuses_writes", "1 while the disk is full or fails writes", |node| node.refuses_writes().into()),
     ("infinicache_node_chunks", "Complete chunks on the node", |it| it.report().chunks),
     ("infinicache_node_resident_bytes", "Resident memory of the node", |it| it.report().resident_bytes),
     ("infinicache_node_puts_total", "Units stored", |it| it.report().puts),

@@ -8,6 +8,8 @@
 //! - `changes`: keys change across leader restarts.
 //! - `departures`: chunks move because nodes leave or are lost.
 //! - `preemption`: nodes leave, and no replacement can start.
+//! - `moves`: a value moves between classes.
+//! - `disks`: disks fill up, fail and hang at random.
 //! - `direct_links`: a client's units race with the leader's messages.
 //! - `gateway`: S3 requests, and the page requests of mirrors.
 //! - `hosts`: nodes share hosts, which start late and die.
@@ -33,11 +35,13 @@ mod changes;
 mod dead_host;
 mod departures;
 mod direct_links;
+mod disks;
 mod gateway;
 mod hibernation;
 mod hosts;
 mod internal_objects;
 mod key_leases;
+mod moves;
 mod origins;
 mod preemption;
 mod replicas;
@@ -53,7 +57,7 @@ mod write_back;
 use std::sync::Arc;
 
 pub(crate) use self::{
-    hosts::{Outcome, eventually, kill_host, metric, report, send},
+    hosts::{Outcome, eventually, kill_host, report, send},
     stage::pause,
 };
 use crate::{
@@ -139,6 +143,7 @@ pub(crate) fn swarm(directed: Directed) -> Swarm {
             node_memory: 1 << 20,
             ..small((14, 10, 2))
         },
+        Directed::WeakPromotion => moves::swarm(),
         Directed::LateOpening => store::swarm("never"),
         Directed::UnloggedChange
         | Directed::UnloggedBackup
@@ -159,7 +164,7 @@ pub(crate) fn swarm(directed: Directed) -> Swarm {
             drain: "60s",
             ..small((3, 1, 2))
         },
-        Directed::FullDisks | Directed::DamagedDisks => crate::disks::swarm(),
+        Directed::FullDisks | Directed::DamagedDisks => crate::disk_plan::swarm(),
         _ if directed.writes_back() => write_back::swarm(directed),
         _ => small((5, 1, 1)),
     }
@@ -180,6 +185,7 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::Substitutes => departures::substitutes(world).await,
         Directed::AbandonedWrite => direct_links::abandoned_write(world).await,
         Directed::LateUnit => direct_links::late_unit(world).await,
+        Directed::WrongUnits => hosts::play(world, direct_links::wrong_units(world.clone())).await,
         Directed::MissedDelete => silence::missed_delete(world).await,
         Directed::UnstoredRemoval => silence::unstored_removal(world).await,
         Directed::BackFromLoss => silence::back_from_loss(world).await,
@@ -273,7 +279,8 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::LapsedClaim => hosts::play(world, backlog_leaders::claim(world.clone())).await,
         Directed::LateWrite => hosts::play(world, backlog_leaders::late_write(world.clone())).await,
         Directed::BacklogOnHosts => hosts::play(world, write_back::lost_host(world.clone())).await,
-        Directed::FullDisks | Directed::DamagedDisks => crate::disks::play(world).await,
+        Directed::FullDisks | Directed::DamagedDisks => disks::play(world).await,
+        Directed::WeakPromotion => hosts::play(world, moves::weak_promotion(world.clone())).await,
         Directed::Flush => internal_objects::flush(world).await,
         Directed::FullStore => store::full_store(world).await,
         Directed::ConditionalWrites => gateway::conditional_writes(world).await,

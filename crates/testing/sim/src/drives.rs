@@ -3,6 +3,7 @@
 //! Each disk node has a drive, which outlives its instances. Several drives may share a file system, which another
 //! program can fill. `file` is what an instance sees of both.
 
+mod drive;
 mod file;
 
 use std::{
@@ -15,62 +16,14 @@ use infinicache_node::device::Device;
 use parking_lot::Mutex;
 use tracing::info;
 
-use self::file::SimulatedFile;
+use self::{
+    drive::{Drive, DriveFault, FileSystem},
+    file::SimulatedFile,
+};
 use crate::{
     draw::{chance, one_of},
     swarm::Swarm,
 };
-
-/// A fault of a drive that lasts for a while.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum DriveFault {
-    /// This percentage of writes fails, after the usual time and with some of their bytes written.
-    FailsWrites(u64),
-    /// Writes wait, as on a frozen file system.
-    Frozen,
-    /// Reads and writes wait.
-    Hangs,
-    /// This percentage of reads fails.
-    FailsReads(u64),
-    /// Writes succeed, but store other bytes.
-    GarblesWrites,
-}
-
-#[derive(Debug)]
-struct Drive {
-    file_system: Arc<Mutex<FileSystem>>,
-    latency: Duration,
-    bytes_per_second: u64,
-    /// When the transfers that have been started will be complete.
-    busy_until: Instant,
-    /// The latest fault, and when it ends.
-    fault: Option<(DriveFault, Instant)>,
-    files: Vec<Weak<SimulatedFile>>,
-}
-
-impl Drive {
-    fn fault(&self) -> Option<DriveFault> {
-        let (fault, until) = self.fault?;
-        (clock::now() < until).then_some(fault)
-    }
-}
-
-#[derive(Debug)]
-struct FileSystem {
-    total_bytes: u64,
-    /// The bytes of the nodes' files.
-    node_bytes: u64,
-    /// The bytes of another program, and when it deletes them.
-    other_bytes: Option<(u64, Instant)>,
-}
-
-impl FileSystem {
-    fn available_bytes(&self) -> u64 {
-        let other = self.other_bytes.filter(|(_, until)| clock::now() < *until);
-        let used = self.node_bytes + other.map_or(0, |(bytes, _)| bytes);
-        self.total_bytes.saturating_sub(used)
-    }
-}
 
 /// The drives of all disk nodes.
 #[derive(Debug)]
@@ -78,6 +31,8 @@ pub(crate) struct Drives {
     /// The index of the first disk node among all nodes.
     first_name: usize,
     drives: Vec<Arc<Mutex<Drive>>>,
+    /// The files on each drive.
+    files: Mutex<Vec<Vec<Weak<SimulatedFile>>>>,
 }
 
 impl Drives {
@@ -88,6 +43,7 @@ impl Drives {
             let left = swarm.disks - drives.len();
             let sharing = one_of(&[1, 2, left]).min(left);
             let file_system = Arc::new(Mutex::new(FileSystem {
+                id: drives.len() as u64,
                 total_bytes: sharing as u64 * swarm.node_disk * 2,
                 node_bytes: 0,
                 other_bytes: None,
@@ -101,12 +57,12 @@ impl Drives {
                     bytes_per_second,
                     busy_until: clock::now(),
                     fault: None,
-                    files: Vec::new(),
                 }))
             }));
         }
         Self {
             first_name: swarm.names - swarm.disks,
+            files: Mutex::new(vec![Vec::new(); drives.len()]),
             drives,
         }
     }
@@ -117,9 +73,9 @@ impl Drives {
 
     /// Returns an empty file for a new instance of the node with the index `name`.
     pub(crate) fn create_file(&self, name: usize) -> Arc<dyn Device> {
-        let drive = &self.drives[name - self.first_name];
-        let file = Arc::new(SimulatedFile::new(drive.clone()));
-        drive.lock().files.push(Arc::downgrade(&file));
+        let index = name - self.first_name;
+        let file = Arc::new(SimulatedFile::new(self.drives[index].clone()));
+        self.files.lock()[index].push(Arc::downgrade(&file));
         file
     }
 
@@ -132,6 +88,7 @@ impl Drives {
             Some(DriveFault::FailsWrites(100)),
             Some(DriveFault::FailsWrites(20)),
             Some(DriveFault::Frozen),
+            Some(DriveFault::Hangs),
             Some(DriveFault::Hangs),
         ]);
         for (index, drive) in self.some_of_first(self.count()) {
@@ -166,7 +123,7 @@ impl Drives {
                 drive.lock().fault = Some((fault, until));
                 continue;
             }
-            let files = drive.lock().files.clone();
+            let files = self.files.lock()[index].clone();
             for file in files.iter().filter_map(Weak::upgrade) {
                 file.corrupt(percent);
             }
@@ -198,5 +155,5 @@ impl Drives {
 
 /// Returns when a fault that begins now ends. Some outlast all timeouts of a node.
 fn end_of_fault() -> Instant {
-    clock::now() + Duration::from_millis(range(100, one_of(&[2_000, 12_000, 40_000])))
+    clock::now() + Duration::from_millis(one_of(&[100, 2_000, 12_000]) * range(10, 35) / 10)
 }

@@ -16,7 +16,7 @@
 //! - `values` generates the bytes of values, and `attributes` writes and checks their attributes.
 //! - `s3` sends commands as S3 requests, and `mirror` makes the page requests of a mirror.
 //! - `saves` has the random scenarios of write-back and write-through, with their own checks.
-//! - `disks` has the random scenarios of full and damaged disks, with their own checks.
+//! - `disk_plan` configures the scenarios of full and damaged disks.
 //! - `directed` has scripted scenarios for specific histories.
 //! - [`scale`] measures large clusters with limited links instead, without faults.
 //! - `history` checks the replies, and `etags` the ETags in them.
@@ -32,7 +32,7 @@ mod bucket;
 mod clients;
 mod decisions;
 mod directed;
-mod disks;
+mod disk_plan;
 mod draw;
 mod drives;
 mod etags;

@@ -24,7 +24,7 @@ use tracing::info;
 use crate::{
     draw::chance,
     history::{BUCKET, now},
-    scenario::Faults,
+    scenario::{Directed, Faults},
     successor,
     swarm::Theme,
     world::{
@@ -291,7 +291,7 @@ pub(crate) fn start_proxy(world: &Arc<World>) -> Run {
     // Simulated clients time out sooner than real ones.
     options.proxy.scale_up_wait = Duration::from_secs(3);
     options.proxy.survive_host = world.state().survives_host;
-    if world.directed.is_none() && !id.is_multiple_of(2) {
+    if matches!(world.directed, None | Some(Directed::WeakPromotion)) && !id.is_multiple_of(2) {
         // So that unread values move to disk during faults.
         options.proxy.tiers.demote_after = Duration::from_secs(4);
     }

@@ -88,6 +88,11 @@ pub const RULES: &[Rule] = &[
         "a write goes through only once the nodes have its claim, from which a new leader learns of it",
     ),
     rule(
+        "commits_follow_disks",
+        Directed::FullDisks,
+        "a chunk counts for a commit only once all of its units are on the disk",
+    ),
+    rule(
         "completion_ends_upload",
         Directed::EndedUpload,
         "a new leader that recovers a completed object drops its upload and the parts",
@@ -118,6 +123,11 @@ pub const RULES: &[Rule] = &[
         "a write overwrites a value in place only if each holder has the same chunk index of both",
     ),
     rule(
+        "damage_drops_values",
+        Directed::DamagedDisks,
+        "an object with too few good chunks leaves the catalog, also if nobody reads it",
+    ),
+    rule(
         "decisions_are_recorded",
         Directed::GivenUpWrite,
         "the nodes record what was given up with a write before the flush passes that write",
@@ -136,6 +146,11 @@ pub const RULES: &[Rule] = &[
         "delete_sent_once",
         Directed::InterruptedDelete,
         "the S3 gateway does not send a delete again that may have taken effect",
+    ),
+    rule(
+        "disks_keep_margin",
+        Directed::FullDisks,
+        "a disk node does not write into the margin of its file system",
     ),
     rule(
         "distinct_epochs",
@@ -268,6 +283,11 @@ pub const RULES: &[Rule] = &[
         "an origin that fails or refuses a write loses nothing",
     ),
     rule(
+        "freed_space_is_returned",
+        Directed::FullDisks,
+        "a disk node returns the space of freed chunks to its file system",
+    ),
+    rule(
         "freed_stays_freed",
         Directed::LateUnit,
         "a node rejects a client's unit that arrives after its chunk was freed",
@@ -281,6 +301,11 @@ pub const RULES: &[Rule] = &[
         "given_up_is_removed",
         Directed::SecondAttempt,
         "a write that is aborted after a Finish was sent has a tombstone until its chunks are removed",
+    ),
+    rule(
+        "hang_is_no_damage",
+        Directed::FullDisks,
+        "a unit that a hung disk does not return is not reported as missing",
     ),
     rule(
         "held_witness_is_watched",
@@ -356,6 +381,11 @@ pub const RULES: &[Rule] = &[
         "late_requests_settle",
         Directed::LateFlush,
         "after a request with an unknown outcome, the next change of its key waits",
+    ),
+    rule(
+        "leader_decides_misses",
+        Directed::DamagedDisks,
+        "a reader that finds too few chunks has the leader read the value, and reports no miss of its own",
     ),
     rule(
         "leader_is_kept",
@@ -451,6 +481,11 @@ pub const RULES: &[Rule] = &[
         "missing_blobs_withdrawn",
         Directed::FullStore,
         "a leader that finds the store's reserve released drops the values whose blobs are missing",
+    ),
+    rule(
+        "moves_keep_parity",
+        Directed::WeakPromotion,
+        "a move does not replace a value by a copy that survives fewer failures",
     ),
     rule(
         "no_key_lease_during_a_change",
@@ -653,6 +688,11 @@ pub const RULES: &[Rule] = &[
         "the last proxy flushes the backlog before it stops",
     ),
     rule(
+        "stored_units_stay",
+        Directed::WrongUnits,
+        "a unit does not replace the one that a pending chunk has under its number",
+    ),
+    rule(
         "stranded_values_are_rewritten",
         Directed::HalfLeave,
         "values are re-encoded for the nodes that remain if no replacement can start",
@@ -676,6 +716,11 @@ pub const RULES: &[Rule] = &[
         "tombstones_stay_covered",
         Directed::Overwrite,
         "a value is not deleted, expired or evicted while earlier values of its key are still being deleted",
+    ),
+    rule(
+        "units_are_verified",
+        Directed::WrongUnits,
+        "a node stores a unit only if it matches its checksum",
     ),
     rule(
         "unordered_follows_commit",

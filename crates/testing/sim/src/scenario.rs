@@ -243,6 +243,8 @@ pub enum Directed {
     Substitutes,
     /// A unit from the Rust client reaches a node after its write has finished without it.
     LateUnit,
+    /// A client sends units that do not match their checksums, and others that would replace stored ones.
+    WrongUnits,
     /// The Rust client dies during a write, and another write then needs all the memory of the nodes.
     AbandonedWrite,
     /// A node is partitioned when its value is deleted, and returns later.
@@ -421,6 +423,8 @@ pub enum Directed {
     SuppliedPages,
     /// A mirror's pages are lost and fetched again while a reader has their earlier declaration.
     RefetchedPages,
+    /// A value on disk becomes popular while memory has too few nodes for its parity.
+    WeakPromotion,
     /// Any number of disks fill up, fail writes and hang, at random, under all kinds of clients.
     FullDisks,
     /// Like `FullDisks`, but disks also fail reads, and return other bytes.
@@ -445,6 +449,7 @@ impl Directed {
         Self::Moved,
         Self::Substitutes,
         Self::LateUnit,
+        Self::WrongUnits,
         Self::AbandonedWrite,
         Self::MissedDelete,
         Self::UnstoredRemoval,
@@ -533,6 +538,7 @@ impl Directed {
         Self::LostExtent,
         Self::SuppliedPages,
         Self::RefetchedPages,
+        Self::WeakPromotion,
         Self::FullDisks,
         Self::DamagedDisks,
     ];
@@ -644,6 +650,7 @@ impl Directed {
             | Self::SlowStart
             | Self::NarrowUpload
             | Self::LateUnit
+            | Self::WrongUnits
             | Self::AbandonedWrite
             | Self::FrozenProxy
             | Self::UnstoredView
@@ -712,6 +719,7 @@ impl Directed {
             | Self::BacklogDemotion
             | Self::BacklogLoss
             | Self::BacklogMark
+            | Self::WeakPromotion
             | Self::LeasedInIsolation => Faults::Beyond,
             _ => Faults::Often,
         }

@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     bucket::SimulatedBucket,
-    disks,
+    disk_plan,
     draw::chance,
     drives::Drives,
     etags::Etags,
@@ -141,7 +141,7 @@ pub(crate) struct World {
     /// The configuration of a scenario with saves.
     pub(crate) plan: Option<Plan>,
     /// The configuration of a scenario with failing disks.
-    pub(crate) disk_plan: Option<disks::Plan>,
+    pub(crate) disk_plan: Option<disk_plan::Plan>,
     pub(crate) drives: Drives,
     /// True once fault injection has ended.
     pub(crate) is_calm: AtomicBool,
@@ -181,7 +181,7 @@ impl World {
             plan: scenario.saves.map(Plan::draw),
             disk_plan: scenario
                 .directed
-                .and_then(|it| disks::Plan::draw(it, &swarm)),
+                .and_then(|it| disk_plan::Plan::draw(it, &swarm)),
             drives: Drives::draw(&swarm),
             swarm,
             replicas: scenario.replicas,

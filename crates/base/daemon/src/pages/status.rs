@@ -32,7 +32,7 @@ pub fn leader_page(report: &CacheReport, contents: Option<&PublicContents>) -> R
         None if report.restarted_empty => ("warn", "serving; restarted empty".into()),
         None if !report.failing_disks.is_empty() => {
             let nodes = escape(&report.failing_disks.join(", "));
-            ("warn", format!("serving; disk errors on {nodes}"))
+            ("warn", format!("serving; full or failing disk on {nodes}"))
         }
         None if report.degraded_objects > report.evacuating_objects => {
             ("warn", "serving; repair in progress".into())

@@ -109,7 +109,7 @@ impl<P: Pool> Upload<P> {
     pub(super) async fn prepare_commit(&mut self) -> Result<(), Error> {
         let (latencies, now) = (self.pool.latencies(), clock::now());
         let is_slow = |chunk: &Chunk| latencies.is_slow(chunk.member, now);
-        if self.pool.commits_in_order()
+        if self.pool.commits_in_order(self.write)
             && !self.chunks.iter().any(is_slow)
             && let Ok(sent) = time::timeout(STRAGGLER_TIMEOUT, self.send_all()).await
         {

@@ -8,7 +8,7 @@ use std::{
 
 use infinicache_engine::{AdaptiveTimeout, MuxLink, NodeLink, adaptive_timeout::Bounds};
 use infinicache_host::{clock, task};
-use infinicache_wire::{LeaseOffer, MemberId, Reply, Request};
+use infinicache_wire::{LeaseOffer, MemberId, Reply, Request, message::PingReply};
 use parking_lot::Mutex;
 use tokio::time;
 use tracing::{debug, warn};
@@ -157,9 +157,29 @@ impl Pings {
             it.record_activity(now);
         }
         match serde_json::from_slice(&bytes) {
-            Ok(report) => member.set_report(report),
+            Ok(PingReply { report, damaged }) => {
+                member.set_report(report);
+                member.add_damaged(damaged);
+                self.fit_capacity(member);
+            }
             Err(error) => debug!(%error, "invalid node report"),
         }
         true
+    }
+
+    /// Sets the capacity of a disk node from its report. Nodes on one file system each report all of its spare
+    /// bytes, so together they would be given several times what fits.
+    fn fit_capacity(&self, member: &Member) {
+        let Some(disk) = member.report().disk else {
+            return;
+        };
+        let members = self.members.all().into_iter();
+        let disks = members.filter_map(|other| other.report().disk);
+        let sharing = disks
+            .filter(|other| other.file_system == disk.file_system)
+            .count();
+        member
+            .memory
+            .set_capacity(disk.capacity(member.memory.configured(), sharing));
     }
 }

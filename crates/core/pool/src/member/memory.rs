@@ -23,7 +23,9 @@ pub fn planned_bytes(capacity: u64) -> u64 {
 /// The used and free space of a member.
 #[derive(Debug)]
 pub struct MemberMemory {
-    capacity: u64,
+    configured: u64,
+    /// The part of `configured` for which its file system has room.
+    capacity: AtomicU64,
     /// Its memory in bytes, if `capacity` refers to a disk.
     disk_node_memory: Option<u64>,
     used: AtomicU64,
@@ -54,7 +56,8 @@ impl MemberMemory {
     /// Creates the accounting for an empty member.
     pub(crate) fn new(capacity: u64, disk_node_memory: Option<u64>) -> Self {
         Self {
-            capacity,
+            configured: capacity,
+            capacity: AtomicU64::new(capacity),
             disk_node_memory,
             used: AtomicU64::new(0),
             retired: AtomicU64::new(0),
@@ -65,9 +68,23 @@ impl MemberMemory {
         }
     }
 
-    /// Returns its capacity in bytes.
+    /// Returns its capacity in bytes, which shrinks while its file system is short of space.
     pub fn capacity(&self) -> u64 {
-        self.capacity
+        self.capacity.load(Relaxed)
+    }
+
+    /// Returns the capacity in bytes that it was started with.
+    pub fn configured(&self) -> u64 {
+        self.configured
+    }
+
+    pub(crate) fn set_capacity(&self, bytes: u64) {
+        self.capacity.store(bytes, Relaxed);
+    }
+
+    /// Returns the bytes of current values that exceed its capacity.
+    pub fn excess(&self) -> u64 {
+        self.used().saturating_sub(self.retired() + self.capacity())
     }
 
     /// Returns the number of bytes placed on it.
@@ -82,21 +99,21 @@ impl MemberMemory {
 
     /// Returns the total number of bytes that can be placed on it.
     pub fn planned(&self) -> u64 {
-        planned_bytes(self.capacity)
+        planned_bytes(self.capacity())
     }
 
     /// Returns the number of bytes that can still be placed on it. This is 0 for a disk node that
     /// has reached its limit on chunks.
     pub fn free(&self) -> u64 {
         match self.disk_node_memory {
-            Some(memory) if self.chunks() >= max_disk_chunks(memory, self.capacity) => 0,
+            Some(memory) if self.chunks() >= max_disk_chunks(memory, self.configured) => 0,
             _ => self.planned().saturating_sub(self.used()),
         }
     }
 
     /// Returns the memory provisioned for it, in bytes.
     pub fn provisioned(&self) -> u64 {
-        self.disk_node_memory.unwrap_or(self.capacity)
+        self.disk_node_memory.unwrap_or(self.configured)
     }
 
     /// Records that `bytes` were placed on it.

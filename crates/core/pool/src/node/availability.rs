@@ -107,7 +107,8 @@ impl Availability {
         let takes_chunks = state.lifecycle.active() == Some(current.id)
             && state.lifecycle.is_fresh(clock::now())
             && self.membership.is_in_view(&current)
-            && !current.must_evacuate();
+            && !current.must_evacuate()
+            && !current.refuses_writes();
         (takes_chunks && current.id != of.id && current.class == of.class).then_some(current)
     }
 
@@ -119,6 +120,26 @@ impl Availability {
 
     /// Returns the nodes that chunks can be placed on.
     pub fn usable(&self) -> Vec<Usable> {
+        let mut usable = self.usable_or_refusing();
+        // Codes then narrow to the other disks, and writes overflow to the next class if too few are left. Nor does
+        // a write evict anything for room that it would not get.
+        usable.retain(|node| {
+            !node
+                .member
+                .as_ref()
+                .is_some_and(|member| member.refuses_writes())
+        });
+        usable
+    }
+
+    /// Like [`Self::usable_in`], but includes the members whose disks refuse writes. They still hold their chunks.
+    pub fn providing_room(&self, class: NodeClass) -> Vec<Usable> {
+        let mut nodes = self.usable_or_refusing();
+        nodes.retain(|node| node.class == class);
+        nodes
+    }
+
+    fn usable_or_refusing(&self) -> Vec<Usable> {
         let now = clock::now();
         let usable = |(index, node): (usize, &Arc<NodeEntry>)| {
             let mut state = node.state();

@@ -12,7 +12,7 @@ use std::{
 
 use infinicache_engine::Holders;
 use infinicache_erasure::{Code, Geometry};
-use infinicache_wire::{MemberId, WriteId, control::Located};
+use infinicache_wire::{MemberId, WriteId, control::Located, pages::Record};
 
 use crate::{
     direct::{EarlyReads, Registration},
@@ -53,6 +53,31 @@ impl LocatedValue {
     /// Returns a clone that keeps no units in memory.
     pub(crate) fn without_early_reads(&self) -> Self {
         self.clone().with_early_reads(None)
+    }
+
+    /// Returns this value with a record that has no extents, so that the leader reads it and relays the bytes.
+    pub(crate) fn relayed(self) -> Self {
+        let located = self.located();
+        let record = Record::of_value(located.version, located.size);
+        let inner = LocatedInner {
+            located: Located {
+                record: Some(Box::new(record)),
+                ..located.clone()
+            },
+            is_lost: located
+                .members
+                .iter()
+                .map(|_| AtomicBool::new(false))
+                .collect(),
+            routes: None,
+            extents: None,
+            local: None,
+            ..*self.inner
+        };
+        Self {
+            inner: Arc::new(inner),
+            ..self
+        }
     }
 
     pub(crate) fn local_value(&self) -> Option<&Arc<dyn LocalValue>> {

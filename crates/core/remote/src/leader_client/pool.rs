@@ -268,11 +268,11 @@ impl Pool for LeaderClient {
         Some(Routed {
             direct: self.shared.direct.clone(),
             relayed: Relayed { relay, member },
-            notes_writes: self.commits_in_order(),
+            notes_writes: self.ticket().is_some(),
         })
     }
 
-    fn commits_in_order(&self) -> bool {
+    fn commits_in_order(&self, _: WriteId) -> bool {
         self.ticket().is_some()
     }
 

@@ -117,6 +117,10 @@ impl Desired<'_> {
                 pod["securityContext"]["fsGroup"] =
                     pod["containers"][0]["securityContext"]["runAsGroup"].clone();
             }
+            // Nothing else uses this volume, so a margin would only be wasted.
+            if let Some(variables) = pod["containers"][0]["env"].as_array_mut() {
+                variables.push(json!({ "name": "INFINICACHE_KEEP_FREE_PERCENT", "value": "0" }));
+            }
             json!({ "name": "disk", "ephemeral": { "volumeClaimTemplate": claim } })
         } else {
             return;

@@ -78,6 +78,9 @@ async fn another_disk_replaces_that_of_the_kubelet() {
         );
         assert_eq!(volumes[1].pointer(pointer).unwrap(), value);
         assert!(pod["containers"][0]["resources"]["requests"]["ephemeral-storage"].is_null());
+        let no_margin = json!({ "name": "INFINICACHE_KEEP_FREE_PERCENT", "value": "0" });
+        let variables = pod["containers"][0]["env"].as_array().unwrap();
+        assert_eq!(variables.contains(&no_margin), field == "storageClassName");
     }
 }
 

@@ -77,6 +77,11 @@ impl Object {
             .count()
     }
 
+    /// Returns whether it is on the nodes, but too few chunks are left to read it.
+    pub fn is_lost(&self) -> bool {
+        !self.residence.is_parked() && self.chunks_left() < self.code().data()
+    }
+
     /// Returns whether any chunk is missing.
     pub fn is_degraded(&self) -> bool {
         self.chunks_left() < self.code().width()

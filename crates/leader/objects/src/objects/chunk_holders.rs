@@ -173,7 +173,7 @@ impl ChunkHolders {
 
     /// Removes `object` if too few of its chunks are left, or parks it if it has a backup.
     pub(crate) fn drop_if_lost(&self, object: &Arc<Object>) {
-        if object.chunks_left() >= object.code().data() {
+        if !object.is_lost() {
             return;
         }
         if object.residence.is_backed_up() {
@@ -247,10 +247,10 @@ impl ChunkHolders {
         if !object.lose(member) {
             return;
         }
-        if object.chunks_left() >= object.code().data() {
-            self.reclaimer.repair(object);
-        } else {
+        if object.is_lost() {
             self.drop_if_lost(&object);
+        } else {
+            self.reclaimer.repair(object);
         }
     }
 }

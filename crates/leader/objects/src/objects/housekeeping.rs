@@ -83,6 +83,10 @@ async fn run_gc_tasks(cache: Objects, enqueue: impl Fn(&Arc<Object>, Damage)) {
             freeing.push(free_chunk(&cache, request, chunk, member).map(move |()| (chunk, member)));
         };
         match task {
+            // Whoever has given up a chunk, the loss of its object is handled like that after the death of nodes.
+            GcTask::Repair(object) if object.is_lost() && !fail_point("damage_drops_values") => {
+                cache.shared.holders.drop_if_lost(&object);
+            }
             GcTask::Repair(object) => {
                 cache.shared.holders.record_hosts(&object);
                 enqueue(&object, Damage::Degraded);
@@ -207,7 +211,7 @@ async fn finish_flushes(cache: Objects) {
     }
 }
 
-/// Removes expired values, enforces quotas, and times out idle writes, overdue deletes and read
+/// Removes expired values, enforces quotas and the capacity of disks, and times out idle writes, overdue deletes and read
 /// leases. Never returns.
 async fn expire_idle(cache: Objects) {
     let mut idle_at = clock::now();
@@ -222,6 +226,9 @@ async fn expire_idle(cache: Objects) {
         if clock::now() - idle_at >= IDLE_TICK {
             idle_at = clock::now();
             cache.shared.writes.abort_idle();
+            if cache.check_open().is_ok() {
+                cache.shared.writes.reservations.shed_excess();
+            }
             cache.shared.deletes.retry_overdue(idle_at);
             cache.shared.metadata.read_leases.sweep(idle_at);
             cache.key_leases().sweep();

@@ -52,7 +52,7 @@ impl Room {
     }
 
     fn node_capacities(&self, class: NodeClass, unknown: u64) -> Vec<u64> {
-        let usable = self.nodes.availability().usable_in(class);
+        let usable = self.nodes.availability().providing_room(class);
         let capacities = usable.iter().map(|node| node.capacity);
         let estimate = match capacities.clone().flatten().min() {
             // `unknown` is the size of a memory node, so a node of the same class is a better estimate.
@@ -88,7 +88,7 @@ impl Room {
         for &class in &classes {
             let mut capacities = self.max_capacities(class);
             if !class.is_memory() {
-                let usable = self.nodes.availability().usable_in(class);
+                let usable = self.nodes.availability().providing_room(class);
                 if let Some(size) = usable
                     .iter()
                     .filter_map(|node| node.configured_capacity)

@@ -34,7 +34,7 @@ impl Room {
     fn room_across_hosts(&self, class: NodeClass) -> Option<u64> {
         let code = self.code;
         let capacities = self.max_capacities(class);
-        let usable = self.nodes.availability().usable_in(class);
+        let usable = self.nodes.availability().providing_room(class);
         let host = |node: &Usable| HostId::of(&node.site.host);
         // The nodes that the operator has yet to create come last.
         let hosts = usable.iter().map(host).chain(iter::repeat(None));

@@ -41,7 +41,7 @@ use crate::{
 pub struct Migration {
     /// The class of the nodes that get the new chunks.
     pub class: NodeClass,
-    /// True if it should fail rather than evict other values or reduce the parity.
+    /// True if it should fail rather than evict other values.
     pub is_optional: bool,
 }
 
@@ -224,8 +224,22 @@ impl Writes {
         };
         let current = self.deletes.metadata.catalog.peek(&key);
         let full = self.placement.full_code(object_key, size).parity();
-        let margin = |it: &Arc<Object>| it.chunks_left().saturating_sub(it.code().data());
-        if is_optional && code.parity() < current.as_ref().map_or(full, margin).min(full) {
+        // No move may leave a value weaker than it would be without the move. Only one that is forced can discount
+        // the members that are about to exit.
+        let stays = |member: MemberId| {
+            let member = self.deletes.quorum.members.get(member);
+            is_optional || member.is_some_and(|member| !member.is_draining())
+        };
+        let margin = |object: &Arc<Object>| {
+            let holders = object.members().into_iter().flatten();
+            holders
+                .filter(|member| stays(*member))
+                .count()
+                .saturating_sub(object.code().data())
+        };
+        if code.parity() < current.as_ref().map_or(full, margin).min(full)
+            && !fail_point("moves_keep_parity")
+        {
             return Err(Error::Unreachable("too few nodes for full parity".into()));
         }
         if let Some(object) = &current

@@ -327,8 +327,10 @@ impl Placement {
         }
         let usable = |id: &MemberId| {
             let member = self.nodes.members().get(*id)?;
-            let is_usable =
-                member.class == class && !member.must_evacuate() && member.link().is_some();
+            let is_usable = member.class == class
+                && !member.must_evacuate()
+                && !member.refuses_writes()
+                && member.link().is_some();
             (is_usable && self.nodes.membership().is_in_view(&member)).then_some(member)
         };
         let members: Vec<_> = proposal.iter().map(usable).collect::<Option<_>>()?;

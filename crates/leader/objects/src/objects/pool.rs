@@ -4,6 +4,7 @@ use bytes::Bytes;
 use infinicache_engine::{
     Budget, CommitOutcome, Error, HotCache, Incident, LatencyTracker, MuxLink, Pool, WriteOptions,
 };
+use infinicache_host::fail_point;
 use infinicache_wire::{
     MemberId, WriteId,
     control::{Opened, Placed},
@@ -55,8 +56,10 @@ impl Pool for Objects {
         self.shared.metrics.incident(incident);
     }
 
-    fn commits_in_order(&self) -> bool {
-        true
+    fn commits_in_order(&self, write: WriteId) -> bool {
+        // A disk can fail a unit that has arrived. A node before 0.6.0 would have completed the chunk by then.
+        let write = self.shared.writes.open.get(write);
+        write.is_some_and(|write| write.class.is_memory()) || fail_point("commits_follow_disks")
     }
 
     fn full_stripe(&self) -> usize {

@@ -2,6 +2,7 @@
 
 use std::{
     cell::{Cell, LazyCell},
+    collections::{BTreeMap, BTreeSet},
     pin::pin,
     sync::Arc,
     time::{Duration, Instant},
@@ -55,6 +56,9 @@ const MAX_SPARED: usize = 256;
 /// The number and total size of the coldest values to back up when a write waits for a backup, so
 /// that the next writes need not wait.
 const BACKUP_AHEAD: (usize, u64) = (256, 32 << 20);
+
+/// The most objects that one round of shedding visits, while it holds the order of eviction: 128 GiB of pages.
+const MAX_VISITED_TO_SHED: usize = 16_384;
 
 /// A member counts as full while less than this percentage of it is free.
 const FULL_BELOW_PERCENT: u64 = 10;
@@ -255,6 +259,41 @@ impl Reservations {
                 && self.evict_next(&quota.prefix, Evictor::default()).is_ok();
         }
         has_evicted
+    }
+
+    /// Evicts the coldest content of the disk nodes that hold more than their file system has room for now.
+    ///
+    /// Only what has another copy goes. Other programs' files must not cost a value, so the margin may stay short.
+    pub(crate) fn shed_excess(&self) {
+        let mut members = self.deletes.quorum.members.all();
+        members.retain(|member| member.refuses_writes() && member.memory.excess() > 0);
+        let eviction = LazyCell::new(|| self.eviction());
+        for level in BTreeSet::from_iter(members.iter().map(|member| member.class.level())) {
+            let of_level = members
+                .iter()
+                .filter(|member| member.class.level() == level);
+            let mut excess =
+                BTreeMap::from_iter(of_level.map(|member| (member.id, member.memory.excess())));
+            let (mut victims, mut visited) = (Vec::new(), 0);
+            self.metadata
+                .catalog
+                .visit_coldest(Scope::Level(level), Order::default(), |object| {
+                    let helps = object.stored_size() > 0
+                        && excess.keys().any(|member| object.is_held_by(*member));
+                    if helps && object.has_other_copy() && eviction.may_evict_held(object) {
+                        victims.push(object.clone());
+                        excess.retain(|member, bytes| {
+                            *bytes = bytes.saturating_sub(object.bytes_on(*member));
+                            *bytes > 0
+                        });
+                    }
+                    visited += 1;
+                    !excess.is_empty() && visited < MAX_VISITED_TO_SHED
+                });
+            for victim in victims {
+                eviction.evict(&victim, Evictor::default());
+            }
+        }
     }
 
     /// Evicts other values until the quotas of `key` hold, after it has got bytes that they did not

@@ -309,7 +309,11 @@ pub(crate) fn put(sequence: u64, unit: u32, length: usize) -> Request {
     Request::Put {
         chunk: chunk(sequence),
         unit,
-        checksum: sequence ^ u64::from(unit),
+        checksum: infinicache_wire::checksum(
+            chunk(sequence),
+            unit,
+            &payload(sequence, unit, length),
+        ),
         bytes: payload(sequence, unit, length),
     }
 }
@@ -326,7 +330,11 @@ pub(crate) fn get(sequence: u64, unit: u32, length: usize) -> Request {
 pub(crate) fn unit_reply(sequence: u64, unit: u32, length: usize) -> Reply {
     Reply::Done {
         bytes: payload(sequence, unit, length),
-        checksum: sequence ^ u64::from(unit),
+        checksum: infinicache_wire::checksum(
+            chunk(sequence),
+            unit,
+            &payload(sequence, unit, length),
+        ),
     }
 }
 

@@ -2,13 +2,20 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use infinicache_client::Client;
+use infinicache_engine::{NodeLink, Pool};
 use infinicache_socket::simulation as network;
+use infinicache_wire::{Request, WriteOptions, checksum, control::Opened};
 use redis_protocol::resp2::types::BytesFrame;
 
-use super::stage::{begin, holders, pause, set};
+use super::{
+    hosts::{Outcome, send},
+    stage::{begin, holders, pause, set},
+};
 use crate::{
     clients, pages,
+    platform::leader_client,
     redis::Redis,
     world::{WAKES, World},
 };
@@ -32,6 +39,42 @@ pub(super) async fn late_unit(world: &Arc<World>) {
         Some(())
     });
     script.await.expect("the client is never killed");
+}
+
+/// A client's buffer changes after its checksum was computed, and then after its units were stored. Neither may harm the
+/// key's value.
+pub(super) async fn wrong_units(world: Arc<World>) -> Outcome {
+    const KEY: &[u8] = b"buffer";
+    let leader = leader_client(&begin(&world).await);
+    let [old, new, changed] = [b"old", b"new", b"bad"].map(|value| Bytes::from_static(value));
+    send(&world, &[b"SET", KEY, &old]).await?;
+    // Each unit is given by the bytes for its checksum, and those that arrive. Each chunk is a copy of the value.
+    for (units, expected) in [
+        (&[(&new, &changed)][..], &old),
+        (&[(&new, &new), (&changed, &changed)], &new),
+    ] {
+        let opened = leader.open(KEY, Some(3), false).await;
+        let Opened { write, members, .. } = opened.map_err(|error| error.to_string())?;
+        for (index, member) in members.into_iter().enumerate() {
+            let (chunk, link) = (write.chunk(index), leader.link(member).ok_or("no link")?);
+            for &(hashed, sent) in units {
+                let put = Request::Put {
+                    chunk,
+                    unit: 0,
+                    checksum: checksum(chunk, 0, hashed),
+                    bytes: sent.clone(),
+                };
+                link.call(put).await;
+            }
+        }
+        let _ = leader.commit(write, 3, &WriteOptions::default()).await;
+        leader.abort(write);
+        let value = send(&world, &[b"GET", KEY]).await?;
+        if value != BytesFrame::BulkString(expected.clone()) {
+            return Err(format!("the key has {value:?} instead of {expected:?}"));
+        }
+    }
+    send(&world, &[b"DEL", KEY]).await.map(drop)
 }
 
 /// A client dies before the leader learns of its write. Its units must not take the room of the next write.

@@ -3,16 +3,23 @@
 use std::{
     collections::BTreeMap,
     io::{self, IoSliceMut},
-    sync::Arc,
+    ops::Range,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
 use infinicache_host::{clock, simulation::range, task};
-use infinicache_node::device::{Access, Device};
+use infinicache_node::{
+    config::KEEP_FREE_PERCENT,
+    device::{Access, Device, Space},
+};
 use parking_lot::Mutex;
 use tokio::time::{sleep, sleep_until};
 
-use super::{Drive, DriveFault};
+use super::drive::{Drive, DriveFault};
 use crate::draw::{chance, one_of};
 
 /// The size of a block. As with direct I/O, offsets and lengths must be multiples of it.
@@ -27,6 +34,8 @@ pub(super) struct SimulatedFile {
     drive: Arc<Mutex<Drive>>,
     /// The blocks that take space, by offset. All others read as zeros.
     blocks: Mutex<BTreeMap<u64, Vec<u8>>>,
+    /// True once a write has stopped halfway. The node then cannot know which blocks take space.
+    has_failed: AtomicBool,
 }
 
 impl SimulatedFile {
@@ -34,6 +43,7 @@ impl SimulatedFile {
         Self {
             drive,
             blocks: Mutex::default(),
+            has_failed: AtomicBool::new(false),
         }
     }
 
@@ -105,11 +115,19 @@ impl Device for SimulatedFile {
         let mut blocks = self.blocks.lock();
         for (index, piece) in bytes.chunks(BLOCK).enumerate() {
             if failing_block == Some(index) {
+                self.has_failed.store(true, Relaxed);
                 // A thin volume runs out of space although its file system has some.
                 return Err(io::Error::from_raw_os_error(one_of(&[EIO, ENOSPC])));
             }
             let at = offset + (index * BLOCK) as u64;
             if !blocks.contains_key(&at) {
+                let margin = file_system.total_bytes / 100 * u64::from(KEEP_FREE_PERCENT);
+                let keeps_margin =
+                    file_system.available_bytes() >= margin || self.has_failed.load(Relaxed);
+                assert!(
+                    keeps_margin,
+                    "a node writes into the margin of its file system"
+                );
                 if file_system.available_bytes() < BLOCK as u64 {
                     return Err(io::Error::from_raw_os_error(ENOSPC));
                 }
@@ -122,6 +140,22 @@ impl Device for SimulatedFile {
             blocks.insert(at, block);
         }
         Ok(())
+    }
+
+    fn discard(&self, range: Range<u64>) -> io::Result<()> {
+        let discarded = self.blocks.lock().extract_if(range, |_, _| true).count();
+        self.drive.lock().file_system.lock().node_bytes -= (discarded * BLOCK) as u64;
+        Ok(())
+    }
+
+    fn space(&self) -> io::Result<Space> {
+        let drive = self.drive.lock();
+        let file_system = drive.file_system.lock();
+        Ok(Space {
+            file_system: file_system.id,
+            total_bytes: file_system.total_bytes,
+            available_bytes: file_system.available_bytes(),
+        })
     }
 }
 

@@ -122,6 +122,9 @@ impl FakeNode {
                 if state.complete.contains(&chunk) {
                     return Reply::Conflict;
                 }
+                if infinicache_wire::checksum(chunk, unit, &bytes) != checksum {
+                    return Reply::Incomplete;
+                }
                 state.puts += 1;
                 // Copy, as a real node does from the network, so the unit stops holding budget.
                 let kept = Bytes::copy_from_slice(&bytes);

@@ -239,7 +239,7 @@ impl Pool for FakePool {
         self.state().incidents.push(incident);
     }
 
-    fn commits_in_order(&self) -> bool {
+    fn commits_in_order(&self, _: WriteId) -> bool {
         self.state().in_order
     }
 

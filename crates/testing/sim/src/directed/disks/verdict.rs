@@ -1,5 +1,6 @@
 //! Checks the cache once its disks work again, and then empties it for the final audit.
 
+use infinicache_engine::Error;
 use infinicache_wire::{
     contents::Scope,
     write_back::{BacklogReply, BacklogRequest},
@@ -7,13 +8,17 @@ use infinicache_wire::{
 
 use super::{
     client,
-    plan::{DIRECT, MODELS, MOVED},
     workload::{PINNED, Workload},
 };
 use crate::{
-    directed::{Outcome, eventually, metric, pause, send},
+    directed::{
+        hosts::{Outcome, eventually, metric, send},
+        stage::pause,
+    },
+    disk_plan::{DIRECT, MODELS, MOVED},
     faults,
     history::BUCKET,
+    mirror, s3,
     writable_origin::OriginFault,
 };
 
@@ -30,7 +35,17 @@ pub(super) async fn check(workload: &Workload) -> Outcome {
         eventually(|| workload.write(&key)).await?;
         eventually(|| workload.read(&key)).await?;
     }
-    send(world, &[b"FLUSHALL"]).await.map(drop)
+    send(world, &[b"FLUSHALL"]).await?;
+    eventually(|| async {
+        let (leader, text) = (workload.leader().await?, |error: Error| error.to_string());
+        s3::delete_uploads(&leader).await.map_err(text)?;
+        mirror::discard_all(&leader).await.map_err(text)?;
+        if world.drives.are_used() {
+            return Err("an empty cache takes space on its disks".into());
+        }
+        Ok(())
+    })
+    .await
 }
 
 /// Checks that each value is readable, or else is counted as lost and no longer listed.

@@ -3,27 +3,24 @@
 //! A loss then has no excuse but damage, so the checks can be exact. Clients write values that are never evicted, save
 //! to a write-back bucket and read an origin, by all protocols and through both proxies.
 //!
-//! - `plan` derives the configuration from the seed.
 //! - `client` writes and reads a key in a random way.
 //! - `workload` sends the requests, and checks each reply.
 //! - `verdict` checks the cache once the faults have ended.
 
 mod client;
-mod plan;
 mod verdict;
 mod workload;
 
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use infinicache_host::task;
+use infinicache_host::{simulation::Barrier, task};
 use tracing::info;
 
-pub(crate) use self::plan::{Plan, swarm};
 use self::workload::Workload;
+use super::{hosts::Outcome, stage::pause};
 use crate::{
     clients,
-    directed::{Outcome, pause},
     draw::{chance, one_of},
     faults,
     history::now,
@@ -32,7 +29,7 @@ use crate::{
 };
 
 /// Runs the scenario, and records its violations.
-pub(crate) async fn play(world: &Arc<World>) {
+pub(super) async fn play(world: &Arc<World>) {
     let violated = async {
         while world.is_sound() {
             pause(500, 501).await;
@@ -59,6 +56,15 @@ async fn run(world: Arc<World>) -> Outcome {
     (0..world.replicas).for_each(|_| drop(platform::start_proxy(&world)));
     let workload = Workload::prepare(&world, plan.clone()).await?;
 
+    // Nodes of release 0.5.0 report no damage, and a leader with a large catalog is slow to act on reports.
+    let mut ignoring_reports = Vec::new();
+    if chance(40) {
+        let runs = Vec::from_iter(world.state().runs.values().cloned());
+        ignoring_reports.extend(
+            runs.iter()
+                .map(|run| Barrier::new(&run.process, "search_reported")),
+        );
+    }
     let clients = workload.start_clients();
     let mirror = task::spawn(mirror::run(world.clone()));
     // Some faults meet a new cache, and others one whose disks have content.
@@ -72,6 +78,7 @@ async fn run(world: Arc<World>) -> Outcome {
         pause(500, world.swarm.pause).await;
     }
     faults::heal(&world);
+    drop(ignoring_reports);
     join_all(clients).await;
     mirror.abort();
     verdict::check(&workload).await

@@ -11,13 +11,14 @@ use infinicache_wire::pins::Pin;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::task::JoinHandle;
 
-use super::{
-    client,
-    plan::{DIRECT, MODELS, MOVED, Plan},
-};
+use super::client;
 use crate::{
     audit,
-    directed::{Outcome, eventually, pause},
+    directed::{
+        hosts::{Outcome, eventually},
+        stage::pause,
+    },
+    disk_plan::{DIRECT, MODELS, MOVED, Plan},
     draw::{chance, one_of, pick},
     history::{BUCKET, Millis, now},
     platform,
@@ -166,7 +167,15 @@ impl Workload {
 
     /// Reads `key`, and returns whether it has a value. Records a violation if the reply is wrong.
     pub(super) async fn read(&self, key: &str) -> Outcome<bool> {
-        let value = client::read(&self.world, key).await?;
+        let read = client::read(&self.world, key).await;
+        if let Err(error) = &read
+            && client::split(key).0 == MODELS
+        {
+            self.world.violation(format!(
+                "{key} cannot be read, although its origin has it: {error}"
+            ));
+        }
+        let value = read?;
         let expected = self.expected(key);
         let (acknowledged, since) = expected.acknowledged.unzip();
         let violation = match (&value, since) {
@@ -179,7 +188,7 @@ impl Workload {
             (None, Some(_)) if !self.plan.may_lose => {
                 Some("is lost, although no disk has lost too much")
             }
-            (None, Some(since)) if !self.world.was_lost(key, since) => {
+            (None, Some(since)) if !self.is_reported_lost(key, since).await => {
                 Some("is a miss, but no loss was reported")
             }
             (None, Some(_)) => None,
@@ -192,6 +201,14 @@ impl Workload {
             self.world.count("value on disk");
         }
         Ok(value.is_some())
+    }
+
+    /// Returns whether the leader reports the loss of `key`. For an unflushed write it does so in the flusher's next round.
+    async fn is_reported_lost(&self, key: &str, since: Millis) -> bool {
+        if !self.world.was_lost(key, since) {
+            pause(1_000, 1_001).await;
+        }
+        self.world.was_lost(key, since)
     }
 
     pub(super) fn expected(&self, key: &str) -> Expected {

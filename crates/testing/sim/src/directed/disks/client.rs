@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use tracing::info;
 
 use crate::{
-    directed::Outcome,
+    directed::hosts::Outcome,
     draw::pick,
     history::BUCKET,
     redis::Redis,

@@ -1,4 +1,4 @@
-//! Derives the pool, the buckets and the sizes of a run from its seed.
+//! Derives the pool, the buckets and the sizes of a scenario with failing disks from its seed.
 
 use infinicache_host::simulation::range;
 
@@ -10,11 +10,11 @@ use crate::{
 };
 
 /// Buckets with `evict=never`: one whose values move to disk, and one whose values are written there.
-pub(super) const MOVED: &str = "moved";
-pub(super) const DIRECT: &str = "direct";
+pub(crate) const MOVED: &str = "moved";
+pub(crate) const DIRECT: &str = "direct";
 
 /// A bucket with a read-only origin. [`BUCKET`] is written back.
-pub(super) const MODELS: &str = "models";
+pub(crate) const MODELS: &str = "models";
 
 /// The sizes at which some layer changes its way, besides those of a stripe and a page: small values and blocks, slabs,
 /// a front's references, units, the library's direct writes, and tickets.
@@ -24,9 +24,9 @@ const THRESHOLDS: [usize; 6] = [4 << 10, 16 << 10, 128 << 10, 256 << 10, 512 << 
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     /// The number of drives that may be damaged.
-    pub(super) damaged_drives: usize,
+    pub(crate) damaged_drives: usize,
     /// True if that is more than the parity.
-    pub(super) may_lose: bool,
+    pub(crate) may_lose: bool,
     pub(crate) page_bytes: u64,
     stripe_bytes: usize,
     demote_after: &'static str,
@@ -70,7 +70,7 @@ impl Plan {
     }
 
     /// Returns a random size, which is usually just beside a threshold.
-    pub(super) fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         let threshold = match range(0, 10) {
             0 | 1 => return range(100, 3_000) as usize,
             2 => self.stripe_bytes,

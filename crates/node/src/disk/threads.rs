@@ -1,0 +1,104 @@
+//! Limits the threads that wait for the disk, and notices when they hang.
+//!
+//! A system call cannot be cancelled, so a hung disk keeps its threads. The requests must not wait with them: a link
+//! stops reading when too many replies are due, and the proxy would then take the whole node for dead.
+
+use std::{
+    pin::pin,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use infinicache_host::clock;
+use parking_lot::Mutex;
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::timeout_at,
+};
+
+/// Maximum number of concurrent reads, and of concurrent writes.
+const THREADS: usize = 8;
+
+/// How long the disk may complete nothing. It is below the time for which callers wait for a unit.
+const HANG_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long one operation may take while others complete, including its wait for a thread.
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A timeout that is noticed later than this means that the process was paused, and its threads with it.
+const PAUSED: Duration = Duration::from_secs(1);
+
+/// The threads for one direction. Reads have their own, because a frozen file system stops only writes.
+#[derive(Debug)]
+pub(super) struct Threads {
+    permits: Arc<Semaphore>,
+    /// When an operation last started or ended.
+    progress: Arc<Mutex<Instant>>,
+}
+
+/// The right to block one thread. Drop it when the system call has returned.
+pub(super) struct Thread {
+    _permit: OwnedSemaphorePermit,
+    progress: Arc<Mutex<Instant>>,
+}
+
+impl Threads {
+    pub(super) fn new() -> Self {
+        Self {
+            permits: Arc::new(Semaphore::new(THREADS)),
+            progress: Arc::new(Mutex::new(clock::now())),
+        }
+    }
+
+    pub(super) async fn take(&self) -> Thread {
+        let permit = self.permits.clone().acquire_owned().await;
+        self.start(permit.expect("the semaphore is never closed"))
+    }
+
+    pub(super) fn try_take(&self) -> Option<Thread> {
+        let permit = self.permits.clone().try_acquire_owned().ok()?;
+        Some(self.start(permit))
+    }
+
+    fn start(&self, permit: OwnedSemaphorePermit) -> Thread {
+        *self.progress.lock() = clock::now();
+        Thread {
+            _permit: permit,
+            progress: self.progress.clone(),
+        }
+    }
+
+    /// Awaits `operation`, or returns `None` if the disk hangs. That is immediate once all threads hang.
+    pub(super) async fn unless_hung<T>(&self, operation: impl Future<Output = T>) -> Option<T> {
+        let mut operation = pin!(operation);
+        let mut began = clock::now();
+        loop {
+            let progress = *self.progress.lock();
+            let has_free_thread = self.permits.available_permits() > 0;
+            let since = if has_free_thread {
+                progress.max(began)
+            } else {
+                progress
+            };
+            let until = (since + HANG_TIMEOUT)
+                .min(began + OPERATION_TIMEOUT)
+                .max(clock::now());
+            if let Ok(output) = timeout_at(until.into(), &mut operation).await {
+                return Some(output);
+            }
+            let now = clock::now();
+            if now > until + PAUSED {
+                began = now;
+                *self.progress.lock() = now;
+            } else if *self.progress.lock() <= since || now >= began + OPERATION_TIMEOUT {
+                return None;
+            }
+        }
+    }
+}
+
+impl Drop for Thread {
+    fn drop(&mut self) {
+        *self.progress.lock() = clock::now();
+    }
+}
