@@ -190,13 +190,24 @@ impl Prepare {
 
     /// Extends the deadline, and returns whether any missing member still has time to reply.
     pub fn wait_longer(&mut self, now: Instant) -> bool {
-        let longest = self.timeouts.longest_deadline;
-        if self.timeouts.deadline >= longest || fail_point("members_that_values_need") {
+        let Some(view) = self.view() else {
+            return false;
+        };
+        let end = self.longest_end(&view);
+        if self.began + self.timeouts.deadline >= end || fail_point("members_that_values_need") {
             return false;
         }
-        self.timeouts.deadline = longest;
-        let is_missing = |view: MembershipView| self.missing(&view.members, now) > 0;
-        self.view().is_some_and(is_missing) && now < self.began + longest
+        self.timeouts.deadline = end - self.began;
+        self.missing(&view.members, now) > 0 && now < end
+    }
+
+    /// Returns when the wait for members that values need ends.
+    ///
+    /// It counts from the last voter's reply. An outage that kept the voters away also kept the other members away, and
+    /// they return at about the same time.
+    fn longest_end(&self, view: &MembershipView) -> Instant {
+        let last_reply = self.responders.last_reply(&voters(&view.members));
+        last_reply.unwrap_or(self.began) + self.timeouts.longest_deadline
     }
 
     /// Returns how many of `members` have not replied but still may.
@@ -308,7 +319,7 @@ impl Prepare {
             end
         } else if self.missing(&voters, now) <= view.parity {
             // Do not keep nearby nodes waiting until a remote class is presumed dead.
-            self.began + self.timeouts.longest_deadline
+            self.longest_end(&view)
         } else {
             dead
         };

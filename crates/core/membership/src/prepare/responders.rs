@@ -53,6 +53,12 @@ impl Responders {
         heard.count()
     }
 
+    /// Returns when the last of `members` that has replied did so.
+    pub(super) fn last_reply(&self, members: &[ViewMember]) -> Option<Instant> {
+        let responders = members.iter().filter_map(|it| self.0.get(&it.instance));
+        responders.map(|it| it.replied_at).max()
+    }
+
     /// Returns the names of the nodes that have replied.
     pub(super) fn names(&self) -> BTreeSet<&str> {
         self.0.values().map(|it| &*it.node).collect()

@@ -383,6 +383,20 @@ fn silent_nodes_are_awaited_if_only_new_ones_reply() {
 }
 
 #[test]
+fn learners_are_awaited_after_an_outage_of_all_nodes() {
+    let mut members = view(1, 0..14);
+    for member in &mut members.members[6..] {
+        member.learner = true;
+    }
+    let (mut prepare, start) = prepare(&members, []);
+    let late = start + 3 * TIMEOUTS.longest_deadline;
+    (0..6).for_each(|instance| reply(&mut prepare, instance, Some(&members), None, late));
+    assert!(matches!(prepare.status(late), PrepareStatus::Wait(_)));
+    let end = late + TIMEOUTS.longest_deadline;
+    assert_eq!(prepare.status(end), PrepareStatus::Ready);
+}
+
+#[test]
 fn pool_without_pods_is_empty_after_lease() {
     let start = Instant::now();
     let mut prepare = Prepare::new(14, PARITY, TIMEOUTS, start);
