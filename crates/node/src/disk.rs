@@ -54,6 +54,9 @@ pub(crate) enum DiskError {
     /// The write would take a part of the margin.
     #[error("the file system is nearly full")]
     NoSpace,
+    /// The disk has only just begun to fail reads, as during a reset. That says nothing about the unit either.
+    #[error(transparent)]
+    Unconfirmed(Arc<io::Error>),
     /// The disk has returned an error or other bytes.
     #[error(transparent)]
     Failed(Arc<io::Error>),
@@ -88,6 +91,7 @@ pub(crate) struct Disk {
     pub(crate) health: Health,
     read_threads: Threads,
     write_threads: Threads,
+    measuring_threads: Threads,
     /// Limits the bytes waiting to be written. `read_buffers` does so for bytes waiting to be sent.
     write_buffers: Arc<Semaphore>,
     read_buffers: Arc<Semaphore>,
@@ -145,6 +149,7 @@ impl Disk {
             health: Health::default(),
             read_threads: Threads::new(),
             write_threads: Threads::new(),
+            measuring_threads: Threads::new(),
             write_buffers: bytes(4),
             read_buffers: bytes(8),
             recent: Mutex::default(),
@@ -198,6 +203,7 @@ impl Disk {
         let threads = match access {
             Access::Read(_) => &self.read_threads,
             Access::Write(_) => &self.write_threads,
+            Access::Measure => &self.measuring_threads,
         };
         let running = async {
             let (thread, disk) = (threads.take().await, self.clone());
@@ -232,7 +238,7 @@ impl Disk {
             unit.write_blocking(&bytes)?;
             if disk.health.needs_read_back() {
                 unit.read_back(&bytes)
-                    .inspect_err(|_| disk.health.record_failed_read())?;
+                    .inspect_err(|_| _ = disk.health.record_failed_read())?;
                 disk.health.record_read_back();
             }
             Ok(unit)
@@ -256,7 +262,7 @@ impl Disk {
     ///
     /// # Errors
     ///
-    /// [`DiskError::Failed`] only if two attempts have failed.
+    /// [`DiskError::Failed`] only if two attempts have failed, and the bytes are wrong or the disk's errors persist.
     pub(crate) async fn read(&self, units: Vec<WantedUnit>) -> ReadResult {
         let first = units[0].unit.clone();
         let reading = async {
@@ -296,11 +302,8 @@ impl Disk {
             for (sender, (wanted, result)) in senders.into_iter().zip(results) {
                 // The leader frees a damaged chunk. So the failure must be the unit's own, and must repeat.
                 let result = result.or_else(|_| read_blocking(slice::from_ref(wanted)).remove(0));
-                if let Err(DiskError::Failed(_)) = result {
-                    wanted.unit.disk.health.record_failed_read();
-                }
                 // Nobody may have asked for it.
-                let _ = sender.send(result);
+                let _ = sender.send(result.map_err(|error| wanted.unit.judge(error)));
             }
         };
         self.device.dispatch(access, Box::new(work));
@@ -366,6 +369,21 @@ fn read_blocks(units: &[&DiskUnit]) -> io::Result<Vec<Block>> {
 }
 
 impl DiskUnit {
+    /// Records that a read has failed, and returns the error for its readers.
+    fn judge(&self, error: DiskError) -> DiskError {
+        // The next reader must try again.
+        *self.last_read.lock() = None;
+        let DiskError::Failed(error) = error else {
+            return error;
+        };
+        let is_persistent = self.disk.health.record_failed_read();
+        if is_persistent || error.raw_os_error().is_none() {
+            DiskError::Failed(error)
+        } else {
+            DiskError::Unconfirmed(error)
+        }
+    }
+
     /// Returns whether the unit is in memory, or is being read.
     pub(crate) fn was_read_recently(&self) -> bool {
         self.recent_read().is_some()

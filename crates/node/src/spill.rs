@@ -171,7 +171,11 @@ pub(crate) fn read(
         let read = disk.read(units).await;
         match read.inspect_err(|error| record_error(&instance, error)) {
             Ok(bytes) => Ok(Some(StoredUnit { bytes, checksum })),
-            Err(DiskError::Hung) if !fail_point("hang_is_no_damage") => Err(DiskHangs),
+            Err(DiskError::Hung | DiskError::Unconfirmed(_))
+                if !fail_point("hang_is_no_damage") =>
+            {
+                Err(DiskHangs)
+            }
             Err(_) => {
                 // Only the leader can act on this, and most readers are elsewhere.
                 disk.health.record_damage(chunk);

@@ -298,7 +298,7 @@ pub struct PingReply {
     /// The node's statistics.
     #[serde(flatten)]
     pub report: NodeReport,
-    /// The chunks of which a read has failed twice since the last reply.
+    /// The chunks that reads have found damaged since the last reply.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub damaged: Vec<ChunkId>,
 }

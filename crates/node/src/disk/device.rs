@@ -6,13 +6,15 @@ use std::{
     ops::Range,
 };
 
-/// What a piece of work does with the file.
+/// The way in which a piece of work uses the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
     /// It reads this many bytes.
     Read(usize),
     /// It changes the file, and writes this many bytes.
     Write(usize),
+    /// It measures the file system, which usually answers also while its disk hangs.
+    Measure,
 }
 
 /// The space on a file system.

@@ -19,6 +19,9 @@ const TRUST: Duration = Duration::from_secs(1);
 /// How long every write is read back after a failed read.
 const PROBATION: Duration = Duration::from_mins(10);
 
+/// How long a disk must have been failing reads before its errors count as damage.
+const CONFIRMATION: Duration = Duration::from_secs(5);
+
 #[derive(Debug, Default)]
 pub(crate) struct Health(Mutex<State>);
 
@@ -27,9 +30,18 @@ struct State {
     /// True from a failed write until a probe succeeds.
     has_failed_write: bool,
     last_read_back: Option<Instant>,
-    last_failed_read: Option<Instant>,
+    /// The first and the last failed read of the latest probation.
+    failed_reads: Option<(Instant, Instant)>,
     /// The damaged chunks that the leader has not heard of.
     damaged: BTreeSet<ChunkId>,
+}
+
+impl State {
+    /// Returns when the probation began, if it still lasts.
+    fn failing_since(&self, now: Instant) -> Option<Instant> {
+        let (first, last) = self.failed_reads?;
+        (now < last + PROBATION).then_some(first)
+    }
 }
 
 impl Health {
@@ -45,17 +57,19 @@ impl Health {
     pub(super) fn needs_read_back(&self) -> bool {
         let (state, now) = (self.0.lock(), clock::now());
         state.last_read_back.is_none_or(|at| now >= at + TRUST)
-            || state
-                .last_failed_read
-                .is_some_and(|at| now < at + PROBATION)
+            || state.failing_since(now).is_some()
     }
 
     pub(super) fn record_read_back(&self) {
         self.0.lock().last_read_back = Some(clock::now());
     }
 
-    pub(super) fn record_failed_read(&self) {
-        self.0.lock().last_failed_read = Some(clock::now());
+    /// Records a failed read, and returns whether such failures have lasted long enough to be believed.
+    pub(super) fn record_failed_read(&self) -> bool {
+        let (mut state, now) = (self.0.lock(), clock::now());
+        let first = state.failing_since(now).unwrap_or(now);
+        state.failed_reads = Some((first, now));
+        now >= first + CONFIRMATION
     }
 
     /// Remembers a chunk for the next ping. The leader finds any beyond the limit when it verifies the whole disk.

@@ -70,7 +70,7 @@ impl Disk {
     /// Updates the report, and returns its spare bytes.
     async fn measure(self: &Arc<Self>, used: impl Fn() -> u64) -> Result<i64, DiskError> {
         let space = self
-            .run(Access::Read(0), |disk| Ok(disk.device.space()?))
+            .run(Access::Measure, |disk| Ok(disk.device.space()?))
             .await?;
         let spare_bytes = self.spare_bytes(space);
         let report = DiskReport {

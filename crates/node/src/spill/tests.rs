@@ -316,7 +316,7 @@ impl Device for FaultyFile {
     fn read_at(&self, parts: &mut [IoSliceMut<'_>], offset: u64) -> io::Result<usize> {
         if let failing @ 1.. = &mut self.faults.lock().failing_reads {
             *failing -= 1;
-            return Err(io::Error::other("a read fails"));
+            return Err(rustix::io::Errno::IO.into());
         }
         self.file.read_at(parts, offset)
     }
@@ -367,6 +367,28 @@ async fn read_that_fails_once_is_no_damage() {
     device.faults.lock().failing_reads = 1;
     assert_eq!(node.get(1).await, Some(bytes(1, 1_000)));
     assert_eq!(node.1.health.take_damaged(), []);
+}
+
+#[tokio::test]
+async fn read_errors_are_damage_only_once_they_persist() {
+    let (device, node) = FaultyFile::with_node();
+    node.put(1, 1_000).await;
+    let get = Request::Get {
+        chunk: chunk(1),
+        unit: 0,
+        want: u32::MAX,
+    };
+    device.faults.lock().failing_reads = u32::MAX;
+    assert_eq!(node.ask(get).await, Reply::Unreachable);
+    device.faults.lock().failing_reads = 0;
+    assert_eq!(node.get(1).await, Some(bytes(1, 1_000)));
+    assert_eq!(node.1.health.take_damaged(), []);
+
+    node.put(2, 1_000).await;
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    device.faults.lock().failing_reads = u32::MAX;
+    assert_eq!(node.get(2).await, None);
+    assert_eq!(node.1.health.take_damaged(), [chunk(2)]);
 }
 
 #[tokio::test]

@@ -59,7 +59,9 @@ impl SimulatedFile {
 impl Device for SimulatedFile {
     fn dispatch(&self, access: Access, work: Box<dyn FnOnce() + Send>) {
         let drive = self.drive.clone();
-        let (Access::Read(bytes) | Access::Write(bytes)) = access;
+        let (Access::Read(bytes) | Access::Write(bytes)) = access else {
+            return work();
+        };
         let is_blocked = move |fault| match fault {
             DriveFault::Frozen => matches!(access, Access::Write(_)),
             fault => fault == DriveFault::Hangs,
