@@ -317,7 +317,7 @@ async fn damaged_disks_lose_values_visibly_and_hide_nothing_of_an_origin() {
     it.until_at("models", [0, total]).await;
     it.until_at("files", [0, total]).await;
     for node in it.cluster.awake().await {
-        if !node.class.is_memory() {
+        if node.name.starts_with("disk-") {
             it.erase_disk(&node.name).await;
         }
     }

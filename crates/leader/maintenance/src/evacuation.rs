@@ -29,9 +29,10 @@ use tokio::time;
 use tracing::{Instrument, debug, info_span};
 
 use crate::{
+    full_disks,
     maintenance::Maintenance,
     rate_limiter::RateLimiter,
-    repair::{check_may_evict, rebuild_chunks, reencode, taken_nodes},
+    repair::{check_may_evict, check_rewritten, rebuild_chunks, reencode, taken_nodes},
     repair_queue::worker::Worker,
     rescue::Rescue,
 };
@@ -121,6 +122,10 @@ async fn move_chunks(cache: &Maintenance, object: &Arc<Object>) -> Result<u64, E
         return Box::pin(reencode(cache, object))
             .await
             .map(|_| object.stored_size());
+    }
+    if full_disks::are_in_the_way(cache, object, &taken_nodes(&cache.holders(object))) {
+        check_rewritten(cache, object, full_disks::rewrite(cache, object).await?)?;
+        return Ok(object.stored_size());
     }
     let mut moved = 0;
     for (index, source) in cache.holders(object).into_iter().enumerate() {

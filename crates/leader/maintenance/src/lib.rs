@@ -4,6 +4,7 @@
 //! - `maintenance`: the state that the tasks share; `tasks`: starts them;
 //! - `repair`: rebuilds the missing chunks of the objects in `repair_queue`;
 //! - `evacuation`: moves chunks off draining members; `rescue`: saves those that no replacement can take;
+//! - `full_disks`: rewrites values that neither can place because disks refuse writes;
 //! - `scrub`: verifies units that clients do not read;
 //! - `scale_up`: wakes nodes ahead of demand;
 //! - `rebalance`: moves chunks to emptier nodes;
@@ -18,6 +19,7 @@ mod consolidation;
 mod evacuation;
 #[cfg(test)]
 mod fixture;
+mod full_disks;
 mod maintenance;
 mod metrics;
 mod pool_deletion;

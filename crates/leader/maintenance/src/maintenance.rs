@@ -108,6 +108,12 @@ impl Maintenance {
         members.filter(|member| !member.is_draining()).count() < object.code().data()
     }
 
+    /// Returns whether `object` exists nowhere else, and was promised to stay.
+    pub(crate) fn is_irreplaceable(&self, object: &Object) -> bool {
+        self.placement.promise(object).is_some()
+            || self.objects.retention().is_irreplaceable(object)
+    }
+
     /// Returns how many rewrites a task without a rate limit may run concurrently.
     pub fn concurrency(&self) -> usize {
         self.transfers

@@ -21,7 +21,9 @@ use infinicache_transfers::Demand;
 use infinicache_wire::{MemberId, NodeClass, transfers::Task};
 use tracing::{Instrument, info, info_span};
 
-use crate::{maintenance::Maintenance, rate_limiter::RateLimiter, repair_queue::worker::Worker};
+use crate::{
+    full_disks, maintenance::Maintenance, rate_limiter::RateLimiter, repair_queue::worker::Worker,
+};
 
 /// Repairs the objects in the queue. Never returns.
 ///
@@ -204,6 +206,13 @@ async fn repair(cache: &Maintenance, object: &Arc<Object>) -> Result<usize, Erro
         return Ok(0);
     }
     let (class, excluded) = (cache.objects.class_of(object), taken_nodes(&holders));
+    // If that fails, some chunks may still have a place.
+    if full_disks::are_in_the_way(cache, object, &excluded)
+        && let Ok(true) = full_disks::rewrite(cache, object).await
+    {
+        cache.metrics.reencoded();
+        return Ok(0);
+    }
     if !class.is_memory() {
         // Fail early, so that an unresponsive class does not delay repairs of values in memory.
         cache.placement.code_for(object.object_key(), class, None)?;

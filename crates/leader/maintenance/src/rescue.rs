@@ -195,9 +195,6 @@ impl<'a> Rescue<'a> {
     }
 
     fn is_irreplaceable(&self) -> bool {
-        let Self { cache, object, .. } = *self;
-        let is_irreplaceable = cache.placement.promise(object).is_some()
-            || cache.objects.retention().is_irreplaceable(object);
-        is_irreplaceable && !fail_point("irreplaceable_chunks_stay")
+        self.cache.is_irreplaceable(self.object) && !fail_point("irreplaceable_chunks_stay")
     }
 }

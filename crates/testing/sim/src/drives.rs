@@ -106,6 +106,17 @@ impl Drives {
         }
     }
 
+    /// Lets another program fill the file systems of the first `count` drives, until they are mended.
+    pub(crate) fn fill(&self, count: usize) {
+        info!(count, "another program fills file systems for good");
+        for drive in &self.drives[..count] {
+            let drive = drive.lock();
+            let mut file_system = drive.file_system.lock();
+            let until = clock::now() + Duration::from_hours(24);
+            file_system.other_bytes = Some((file_system.total_bytes, until));
+        }
+    }
+
     /// Makes some of the first `count` drives lose or change what they have stored, or fail to read it.
     pub(crate) fn damage(&self, count: usize) {
         let until = end_of_fault();

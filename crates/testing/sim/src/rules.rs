@@ -293,6 +293,11 @@ pub const RULES: &[Rule] = &[
         "a node rejects a client's unit that arrives after its chunk was freed",
     ),
     rule(
+        "full_disks_are_avoided",
+        Directed::FullDisks,
+        "a value whose chunk no disk takes is rewritten on fewer disks or in memory",
+    ),
+    rule(
         "full_successor_is_passed",
         Directed::BacklogResize,
         "a chunk that is never evicted goes to another node if the successor of its own has no room",

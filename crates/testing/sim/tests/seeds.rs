@@ -378,7 +378,14 @@ fn saves_that_are_lost_are_reported() {
 fn full_and_damaged_disks_lose_only_what_is_reported() {
     let count = DISK_SEEDS.count();
     for (world, events) in [
-        (Directed::FullDisks, &["value on disk", "refused write"][..]),
+        (
+            Directed::FullDisks,
+            &[
+                "value on disk",
+                "refused write",
+                "replacement on a full disk",
+            ][..],
+        ),
         (
             Directed::DamagedDisks,
             &["lost value", "lost save", "read in an outage"],

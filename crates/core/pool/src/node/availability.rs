@@ -40,6 +40,15 @@ pub struct Usable {
     pub is_being_replaced: bool,
 }
 
+impl Usable {
+    /// Returns whether its disk is known to be full or to fail writes.
+    pub fn refuses_writes(&self) -> bool {
+        self.member
+            .as_ref()
+            .is_some_and(|member| member.refuses_writes())
+    }
+}
+
 /// The component that finds usable nodes.
 #[derive(Debug)]
 pub struct Availability {
@@ -123,12 +132,7 @@ impl Availability {
         let mut usable = self.usable_or_refusing();
         // Codes then narrow to the other disks, and writes overflow to the next class if too few are left. Nor does
         // a write evict anything for room that it would not get.
-        usable.retain(|node| {
-            !node
-                .member
-                .as_ref()
-                .is_some_and(|member| member.refuses_writes())
-        });
+        usable.retain(|node| !node.refuses_writes());
         usable
     }
 

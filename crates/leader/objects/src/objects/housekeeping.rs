@@ -83,7 +83,7 @@ async fn run_gc_tasks(cache: Objects, enqueue: impl Fn(&Arc<Object>, Damage)) {
             freeing.push(free_chunk(&cache, request, chunk, member).map(move |()| (chunk, member)));
         };
         match task {
-            // Whoever has given up a chunk, the loss of its object is handled like that after the death of nodes.
+            // Damage ends in the same way as the death of nodes.
             GcTask::Repair(object) if object.is_lost() && !fail_point("damage_drops_values") => {
                 cache.shared.holders.drop_if_lost(&object);
             }

@@ -468,7 +468,7 @@ impl Placement {
         let mut placed = if holders.is_empty() {
             Vec::new()
         } else {
-            nodes.availability().usable()
+            nodes.availability().providing_room(class)
         };
         placed.retain(is_holder);
         let placed: Vec<_> = placed.iter().map(|it| self.candidate(it)).collect();

@@ -1,4 +1,4 @@
-//! Random scenarios in which disks fill up, fail and hang while no process does.
+//! Random scenarios in which disks fill up, fail and hang while no process does, and then disk nodes are replaced.
 //!
 //! A loss then has no excuse but damage, so the checks can be exact. Clients write values that are never evicted, save
 //! to a write-back bucket and read an origin, by all protocols and through both proxies.
@@ -81,5 +81,29 @@ async fn run(world: Arc<World>) -> Outcome {
     drop(ignoring_reports);
     join_all(clients).await;
     mirror.abort();
+    if plan.damaged_drives == 0 && chance(50) {
+        replace_nodes_on_full_disks(&world).await;
+    }
     verdict::check(&workload).await
+}
+
+/// Replaces more disk nodes than the parity, one at a time, while some or all file systems stay full.
+async fn replace_nodes_on_full_disks(world: &Arc<World>) {
+    faults::until_healthy(world).await;
+    let swarm = &world.swarm;
+    world.drives.fill(one_of(&[swarm.parity + 1, swarm.disks]));
+    for name in (swarm.names - swarm.disks..).take(swarm.parity + 1) {
+        let Some(old) = world.state().current[name].clone() else {
+            continue;
+        };
+        platform::start_node(world, name);
+        if chance(50) {
+            old.term.cancel();
+        } else {
+            platform::kill_node(world, &old);
+        }
+        pause(90_000, 90_001).await;
+    }
+    world.count("replacement on a full disk");
+    world.drives.mend();
 }

@@ -40,7 +40,7 @@ const SAVES: usize = 8;
 /// The prefix of the pinned keys.
 pub(super) const PINNED: &str = "models/pinned/";
 
-/// What a read of a key may return.
+/// The values that a read of a key may return.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Expected {
     /// The last acknowledged value, and when its write began.
