@@ -371,8 +371,6 @@ fn read_blocks(units: &[&DiskUnit]) -> io::Result<Vec<Block>> {
 impl DiskUnit {
     /// Records that a read has failed, and returns the error for its readers.
     fn judge(&self, error: DiskError) -> DiskError {
-        // The next reader must try again.
-        *self.last_read.lock() = None;
         let DiskError::Failed(error) = error else {
             return error;
         };
@@ -387,6 +385,11 @@ impl DiskUnit {
     /// Returns whether the unit is in memory, or is being read.
     pub(crate) fn was_read_recently(&self) -> bool {
         self.recent_read().is_some()
+    }
+
+    /// Makes the next read go to the disk.
+    pub(crate) fn forget_recent_read(&self) {
+        *self.last_read.lock() = None;
     }
 
     fn recent_read(&self) -> Option<Shared<Reading>> {

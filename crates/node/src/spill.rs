@@ -17,7 +17,7 @@ use infinicache_wire::{ChunkId, MAX_PAYLOAD, Reply, Request};
 use tracing::error;
 
 use crate::{
-    disk::{Disk, DiskError},
+    disk::{Disk, DiskError, WantedUnit},
     instance::Instance,
     store::{StoredUnit, on_disk, stale},
 };
@@ -67,7 +67,10 @@ pub(crate) fn handle(
         } => (chunk, 0, checksum, labelled.unit(), Some(labelled.label())),
         Request::Get { chunk, unit, want } => {
             stale::touch(&mut instance.service.store(), clock::now(), chunk);
-            let reading = read(&instance, chunk, unit);
+            let reading = match want {
+                0 => verify(&instance, chunk, unit).left_future(),
+                _ => read(&instance, chunk, unit).right_future(),
+            };
             return async move {
                 let counted = disk.reserve_reply(want.min(MAX_PAYLOAD as u32)).await;
                 let Ok(held) = reading.await else {
@@ -162,25 +165,45 @@ pub(crate) fn read(
         drop(store);
         disk.read_ahead(ahead);
     }
-    let instance = instance.clone();
-    async move {
-        let (Some(disk), Some(first)) = (&instance.service.disk, units.first()) else {
-            return Ok(in_memory);
-        };
-        let checksum = first.checksum;
-        let read = disk.read(units).await;
-        match read.inspect_err(|error| record_error(&instance, error)) {
-            Ok(bytes) => Ok(Some(StoredUnit { bytes, checksum })),
-            Err(DiskError::Hung | DiskError::Unconfirmed(_))
-                if !fail_point("hang_is_no_damage") =>
-            {
-                Err(DiskHangs)
-            }
-            Err(_) => {
-                // Only the leader can act on this, and most readers are elsewhere.
-                disk.health.record_damage(chunk);
-                Ok(None)
-            }
+    read_first(instance.clone(), chunk, units, in_memory)
+}
+
+/// Like [`read`], but never takes a recent read for the state of the disk, and reads nothing ahead.
+fn verify(
+    instance: &Arc<Instance>,
+    chunk: ChunkId,
+    number: u32,
+) -> impl Future<Output = Result<Option<StoredUnit>, DiskHangs>> + use<> {
+    let store = instance.service.store();
+    let on_disk = on_disk::get(&store, chunk, number);
+    if let Some(wanted) = &on_disk {
+        wanted.unit.forget_recent_read();
+    }
+    let in_memory = store.get(chunk, number);
+    read_first(instance.clone(), chunk, Vec::from_iter(on_disk), in_memory)
+}
+
+/// Reads `units` from disk and returns the first, or `in_memory` if there is none.
+async fn read_first(
+    instance: Arc<Instance>,
+    chunk: ChunkId,
+    units: Vec<WantedUnit>,
+    in_memory: Option<StoredUnit>,
+) -> Result<Option<StoredUnit>, DiskHangs> {
+    let (Some(disk), Some(first)) = (&instance.service.disk, units.first()) else {
+        return Ok(in_memory);
+    };
+    let checksum = first.checksum;
+    let read = disk.read(units).await;
+    match read.inspect_err(|error| record_error(&instance, error)) {
+        Ok(bytes) => Ok(Some(StoredUnit { bytes, checksum })),
+        Err(DiskError::Hung | DiskError::Unconfirmed(_)) if !fail_point("hang_is_no_damage") => {
+            Err(DiskHangs)
+        }
+        Err(_) => {
+            // Only the leader can act on this, and most readers are elsewhere.
+            disk.health.record_damage(chunk);
+            Ok(None)
         }
     }
 }

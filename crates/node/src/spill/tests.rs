@@ -253,6 +253,20 @@ async fn corrupt_or_truncated_unit_is_not_found() {
 }
 
 #[tokio::test]
+async fn verification_finds_damage_behind_a_recent_read() {
+    let (node, file) = DiskNode::with_file();
+    node.put(1, 1_000).await;
+    assert!(node.get(1).await.is_some());
+    file.set_len(0).unwrap();
+    let verify = Request::Get {
+        chunk: chunk(1),
+        unit: 0,
+        want: 0,
+    };
+    assert_eq!(node.ask(verify).await, Reply::NotFound);
+}
+
+#[tokio::test]
 async fn transfer_reads_while_replies_hold_all_buffers() {
     let node = DiskNode::on(&tempfile::tempfile().unwrap());
     node.put(1, 200_000).await;
