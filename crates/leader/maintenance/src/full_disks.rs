@@ -8,21 +8,24 @@ use std::sync::Arc;
 use infinicache_engine::Error;
 use infinicache_host::{boxed, fail_point};
 use infinicache_objects::Object;
+use infinicache_pool::Usable;
 use infinicache_wire::NodeClass;
 
 use crate::maintenance::Maintenance;
 
-/// Returns whether `object` would have enough nodes for its code, if none refused writes. `taken` are the nodes that
-/// keep their chunks of it.
+/// Returns whether disks refuse writes, and the others are too few to give `object` new chunks. `taken` are the nodes
+/// that keep their chunks of it.
 pub(crate) fn are_in_the_way(cache: &Maintenance, object: &Object, taken: &[usize]) -> bool {
     let class = cache.objects.class_of(object);
     if class.is_memory() || fail_point("full_disks_are_avoided") {
         return false;
     }
-    let mut others = cache.nodes.availability().providing_room(class);
-    others.retain(|node| !taken.contains(&node.node));
-    let refusing = others.iter().filter(|node| node.refuses_writes()).count();
-    refusing > 0 && taken.len() + others.len() - refusing < object.code().width()
+    let nodes = cache.nodes.availability().providing_room(class);
+    let is_target = |node: &&Usable| !taken.contains(&node.node) && !node.refuses_writes();
+    let targets = nodes.iter().filter(is_target).count();
+    let code = || cache.placement.code_for(object.object_key(), class, None);
+    nodes.iter().any(Usable::refuses_writes)
+        && (taken.len() + targets < object.code().width() || code().is_err())
 }
 
 /// Rewrites `object` with a narrower code on the other disks, or else in memory. Returns whether the copy replaced it.
