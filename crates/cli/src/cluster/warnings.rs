@@ -26,23 +26,27 @@ fn too_little_disk(class: &ClassPlan, keep_free_percent: u8) -> Option<String> {
     let free = disk.f_bavail.saturating_mul(disk.f_frsize);
     let margin = disk.f_blocks.saturating_mul(disk.f_frsize) / 100 * u64::from(keep_free_percent);
     let needed = class.size.0.saturating_mul(class.nodes as u64);
-    let (limit, flag) = if needed > free {
-        (String::new(), class.flag())
-    } else if needed > free.saturating_sub(margin) {
-        (
-            format!(", and they leave {} free", human::bytes(margin)),
-            format!("--keep-free-percent or {}", class.flag()),
+    if free <= margin {
+        return Some(format!(
+            "the {} nodes will store nothing, because {} has {} free and they leave {} free: lower \
+             --keep-free-percent, or name another directory",
+            class.class,
+            directory.display(),
+            human::bytes(free),
+            human::bytes(margin),
+        ));
+    }
+    (needed > free - margin).then(|| {
+        format!(
+            "the {} nodes can take {}, but {} has {} free beyond --keep-free-percent: lower {}, or name \
+             another directory",
+            class.class,
+            human::bytes(needed),
+            directory.display(),
+            human::bytes(free - margin),
+            class.flag(),
         )
-    } else {
-        return None;
-    };
-    Some(format!(
-        "the {} nodes can take {}, but {} has {} free{limit}: lower {flag}, or name another directory",
-        class.class,
-        human::bytes(needed),
-        directory.display(),
-        human::bytes(free),
-    ))
+    })
 }
 
 fn warnings_with(plan: &Plan, available_bytes: Option<u64>) -> Vec<String> {
@@ -128,11 +132,7 @@ mod tests {
             too_little_disk(&class, keep_free_percent)
         };
         assert_eq!(warning("1MiB", 0), None);
-        assert!(
-            warning("1MiB", 100)
-                .unwrap()
-                .contains("--keep-free-percent")
-        );
+        assert!(warning("1MiB", 100).unwrap().contains("will store nothing"));
         assert!(
             warning("1000TiB", 0)
                 .unwrap()

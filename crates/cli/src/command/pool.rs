@@ -162,7 +162,8 @@ fn classes(view: &PoolStatus) -> String {
 fn nodes(view: &PoolStatus) -> String {
     let row = |node: &NodeStatus| {
         // The capacity of a node that has never run may be unknown.
-        let of_process = |cell: String| if node.capacity > 0 { cell } else { "-".into() };
+        let is_known = node.capacity > 0 || node.member.is_some();
+        let of_process = |cell: String| if is_known { cell } else { "-".into() };
         [
             node.name.clone(),
             state(node),
@@ -170,7 +171,7 @@ fn nodes(view: &PoolStatus) -> String {
                 .map_or("-".into(), |instance| instance.to_string()),
             of_process(human::bytes(node.used)),
             of_process(human::bytes(node.capacity)),
-            of_process(human::percent(node.used, node.capacity)),
+            of_process(fill(node.used, node.capacity)),
             of_process(node.chunks.to_string()),
             last_seen(node),
         ]
@@ -187,6 +188,11 @@ fn nodes(view: &PoolStatus) -> String {
     ];
     let rows: Vec<_> = view.nodes.iter().map(row).collect();
     format!("{}\n{}\n", table(columns, &rows), summary(view))
+}
+
+/// Formats a share of a capacity, which shrinks below the used bytes if other files fill a disk.
+fn fill(used: u64, capacity: u64) -> String {
+    human::percent(used, capacity.max(used))
 }
 
 /// Formats the state of a node, such as `active, slow, resting` or `lost, wake refused`.
@@ -229,7 +235,7 @@ fn summary(view: &PoolStatus) -> String {
         states.join(", "),
         human::bytes(used),
         human::bytes(capacity),
-        human::percent(used, capacity),
+        fill(used, capacity),
         sum(|node| node.chunks),
     )
 }

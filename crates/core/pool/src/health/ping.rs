@@ -11,7 +11,7 @@ use infinicache_host::{clock, task};
 use infinicache_wire::{LeaseOffer, MemberId, Reply, Request, message::PingReply};
 use parking_lot::Mutex;
 use tokio::time;
-use tracing::{debug, warn};
+use tracing::{debug, info, warn};
 
 use crate::{
     clock::PoolClock,
@@ -158,13 +158,31 @@ impl Pings {
         }
         match serde_json::from_slice(&bytes) {
             Ok(PingReply { report, damaged }) => {
+                let was_refusing = member.refuses_writes();
                 member.set_report(report);
+                if member.refuses_writes() != was_refusing {
+                    self.log_refusal(member);
+                }
                 member.add_damaged(damaged);
                 self.fit_capacity(member);
             }
             Err(error) => debug!(%error, "invalid node report"),
         }
         true
+    }
+
+    /// Logs that a member has begun or ceased to refuse writes.
+    fn log_refusal(&self, member: &Member) {
+        let node = self.nodes.name(member.node);
+        if member.refuses_writes() {
+            warn!(
+                event = "disk_refuses_writes",
+                %node,
+                "a node takes no more chunks, because its file system is nearly full or fails writes"
+            );
+        } else {
+            info!(%node, "a node takes chunks again");
+        }
     }
 
     /// Sets the capacity of a disk node from its report. Nodes on one file system each report all of its spare
