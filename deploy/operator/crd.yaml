@@ -968,6 +968,14 @@ spec:
                     maxLength: 1024
                     pattern: ^/
                     type: string
+                  keepFreePercent:
+                    description: >-
+                      Share of the file system that disk nodes leave free. Defaults to 20, or to 0
+                      with storageClassName
+                    format: int32
+                    maximum: 99.0
+                    minimum: 0.0
+                    type: integer
                   storageClassName:
                     description: >-
                       StorageClass that gives each disk node an ephemeral volume. Requires

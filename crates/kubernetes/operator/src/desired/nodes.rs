@@ -98,11 +98,19 @@ impl Desired<'_> {
         document
     }
 
-    /// Replaces the kubelet's disk in the `pod` of a disk node, if the spec names another.
+    /// Sets the margin in the `pod` of a disk node, and replaces the kubelet's disk if the spec names another.
     fn choose_disk(&self, pod: &mut Value) {
         let Some(disks) = &self.cache.spec.disks else {
             return;
         };
+        // Nothing else uses a node's own volume, so a margin there would only be wasted.
+        let default = disks.storage_class_name.is_some().then_some(0);
+        if let Some(percent) = disks.keep_free_percent.or(default)
+            && let Some(variables) = pod["containers"][0]["env"].as_array_mut()
+        {
+            let value = percent.to_string();
+            variables.push(json!({ "name": "INFINICACHE_KEEP_FREE_PERCENT", "value": value }));
+        }
         let volume = if let Some(path) = &disks.host_path {
             json!({ "name": "disk", "hostPath": { "path": path, "type": "Directory" } })
         } else if let Some(class) = &disks.storage_class_name {
@@ -116,10 +124,6 @@ impl Desired<'_> {
             if !self.features.assigns_users {
                 pod["securityContext"]["fsGroup"] =
                     pod["containers"][0]["securityContext"]["runAsGroup"].clone();
-            }
-            // Nothing else uses this volume, so a margin would only be wasted.
-            if let Some(variables) = pod["containers"][0]["env"].as_array_mut() {
-                variables.push(json!({ "name": "INFINICACHE_KEEP_FREE_PERCENT", "value": "0" }));
             }
             json!({ "name": "disk", "ephemeral": { "volumeClaimTemplate": claim } })
         } else {

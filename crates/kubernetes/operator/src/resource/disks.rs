@@ -27,6 +27,11 @@ pub struct Disks {
     #[schemars(length(min = 1, max = 253))]
     pub storage_class_name: Option<String>,
 
+    /// Share of the file system that disk nodes leave free. Defaults to 20, or to 0 with storageClassName
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0, max = 99))]
+    pub keep_free_percent: Option<i32>,
+
     /// Time without a read after which content leaves memory, or never. Defaults to 5m
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 40), extend("x-kubernetes-validations" = delay("disks.demoteAfter")))]

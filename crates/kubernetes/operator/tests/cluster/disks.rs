@@ -85,6 +85,16 @@ async fn another_disk_replaces_that_of_the_kubelet() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn margin_reaches_the_disk_nodes() {
+    let disks = json!({ "capacity": "1Gi", "keepFreePercent": 5 });
+    let world = serving(plain(json!({ "disks": disks })), 2).await;
+    let margin = json!({ "name": "INFINICACHE_KEEP_FREE_PERCENT", "value": "5" });
+    let pod = disk_pod(&world);
+    let variables = pod["containers"][0]["env"].as_array().unwrap();
+    assert!(variables.contains(&margin), "{pod}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn next_disk_node_waits_for_the_repair() {
     let spec = |cpu| plain(json!({ "disks": { "capacity": "1Gi" }, "nodes": { "cpu": cpu } }));
     let world = serving(spec("1"), 2).await;
