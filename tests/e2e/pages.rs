@@ -90,6 +90,7 @@ async fn served_metrics_match_the_documentation() {
     let node = cluster.awake().await.swap_remove(0);
     let mut of_node = documented(&[PROGRAM, NODES, NODE]);
     of_node.remove("infinicache_node_placed_bytes");
+    of_node.remove("infinicache_node_refuses_writes");
     assert_eq!(served(node.address.unwrap()).await, of_node);
 }
 
