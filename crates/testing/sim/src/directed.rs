@@ -4,7 +4,8 @@
 //! script chooses the commands and the protocol step at which each fault happens. The seed decides
 //! everything else.
 //!
-//! - `stage`: helpers shared by the scripts.
+//! - `stage`: helpers shared by the scripts. `any_client` sends a request by a random protocol.
+//! - `random_settings`: the seed chooses the features and their sizes.
 //! - `changes`: keys change across leader restarts.
 //! - `departures`: chunks move because nodes leave or are lost.
 //! - `preemption`: nodes leave, and no replacement can start.
@@ -29,6 +30,7 @@
 //! - `hibernation`: replicas scale their nodes to zero, and start again.
 //! - `dead_host`: the leader's host dies under load.
 
+mod any_client;
 mod backlog_hosts;
 mod backlog_leaders;
 mod changes;
@@ -44,6 +46,7 @@ mod key_leases;
 mod moves;
 mod origins;
 mod preemption;
+mod random_settings;
 mod replicas;
 mod silence;
 mod stage;
@@ -280,6 +283,7 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::LateWrite => hosts::play(world, backlog_leaders::late_write(world.clone())).await,
         Directed::BacklogOnHosts => hosts::play(world, write_back::lost_host(world.clone())).await,
         Directed::FullDisks | Directed::DamagedDisks => disks::play(world).await,
+        Directed::RandomSettings => random_settings::play(world).await,
         Directed::WeakPromotion => hosts::play(world, moves::weak_promotion(world.clone())).await,
         Directed::Flush => internal_objects::flush(world).await,
         Directed::FullStore => store::full_store(world).await,

@@ -17,6 +17,7 @@
 //! - `s3` sends commands as S3 requests, and `mirror` makes the page requests of a mirror.
 //! - `saves` has the random scenarios of write-back and write-through, with their own checks.
 //! - `disk_plan` configures the scenarios of full and damaged disks.
+//! - `settings` derives a cache's features and their sizes from the seed.
 //! - `directed` has scripted scenarios for specific histories.
 //! - [`scale`] measures large clusters with limited links instead, without faults.
 //! - `history` checks the replies, and `etags` the ETags in them.
@@ -50,6 +51,7 @@ mod s3;
 mod saves;
 pub mod scale;
 mod scenario;
+mod settings;
 mod shortcuts;
 mod successor;
 mod swarm;
@@ -58,15 +60,15 @@ mod witness;
 mod world;
 mod writable_origin;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use infinicache_host::simulation;
 use tokio::task::JoinHandle;
 
-use self::{history::Millis, log::Log, swarm::Swarm, world::World};
+use self::{history::Millis, log::Log, settings::Settings, swarm::Swarm, world::World};
 pub use self::{
     rules::{RULES, Rule},
-    scenario::{Directed, Faults, Saves, Scenario},
+    scenario::{Directed, Faults, Feature, Saves, Scenario},
 };
 
 /// The result of one simulation run.
@@ -98,6 +100,8 @@ pub struct Outcome {
     pub served: BTreeMap<&'static str, u64>,
     /// Number of times each fail point was reached.
     pub reached: BTreeMap<&'static str, u64>,
+    /// The pairs of features that random settings have combined, the smaller one first.
+    pub pairs: BTreeSet<(Feature, Feature)>,
 }
 
 impl Outcome {
@@ -112,6 +116,7 @@ impl Outcome {
         self.undecided += other.undecided;
         self.unsafe_view_changes += other.unsafe_view_changes;
         self.excused += other.excused;
+        self.pairs.extend(&other.pairs);
         for (kind, times) in &other.served {
             *self.served.entry(kind).or_default() += times;
         }
@@ -133,7 +138,10 @@ fn play(scenario: &Scenario) -> Outcome {
         scenario.seed,
         scenario.left_out.iter().cloned(),
         async || {
+            let has_settings = scenario.directed == Some(Directed::RandomSettings);
+            let settings = has_settings.then(Settings::draw);
             let swarm = match scenario.directed {
+                _ if let Some(settings) = &settings => settings.swarm.clone(),
                 None if scenario.saves.is_some() => saves::plan::swarm(scenario.faults),
                 None if scenario.has_halves => Swarm::draw_halves(scenario.faults),
                 None if scenario.has_store => Swarm::draw(scenario.faults).with_store(),
@@ -161,7 +169,7 @@ fn play(scenario: &Scenario) -> Outcome {
             let _second_dispatcher = tracing::Dispatch::new(log.clone());
             let _subscriber = tracing::subscriber::set_default(log.clone());
             tracing::info!(?swarm, "simulation started");
-            let world = World::new(scenario, swarm, log.clone());
+            let world = World::new(scenario, swarm, settings, log.clone());
             match scenario.directed {
                 None if let Some(plan) = &world.plan => saves::play(&world, plan.clone()).await,
                 None => {
@@ -187,10 +195,11 @@ fn play(scenario: &Scenario) -> Outcome {
             for text in world.witness.take_violations() {
                 world.violation(text);
             }
-            (log, history::now())
+            let pairs = world.settings.as_ref().map(Settings::pairs);
+            (log, history::now(), pairs.unwrap_or_default())
         },
     );
-    let (log, elapsed) = ran.output;
+    let (log, elapsed, pairs) = ran.output;
     let unclear = log.history().unclear();
 
     let mut history = log.history().clone();
@@ -224,5 +233,6 @@ fn play(scenario: &Scenario) -> Outcome {
         excused: excused as u64,
         served: history.served,
         reached: ran.reached,
+        pairs,
     }
 }

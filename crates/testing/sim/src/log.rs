@@ -32,6 +32,14 @@ pub(crate) enum Report {
     NewLeader,
 }
 
+/// An eviction that has made room for a move. The stored keys are escaped.
+#[derive(Clone, Debug)]
+pub(crate) struct Eviction {
+    pub(crate) at: Millis,
+    pub(crate) victim: String,
+    pub(crate) moved: String,
+}
+
 /// A tracing subscriber that records log events. Clones share the same state.
 #[derive(Clone, Debug)]
 pub(crate) struct Log(Arc<Inner>);
@@ -47,6 +55,7 @@ struct Inner {
     lines: Mutex<Vec<String>>,
     history: Mutex<History>,
     reports: Mutex<Vec<(Millis, Report)>>,
+    evictions: Mutex<Vec<Eviction>>,
     /// The time at which each key last lost its value or its unflushed write.
     losses: Mutex<BTreeMap<String, Millis>>,
     /// The proxies, or the terms of replicas, that have learned of a newer leader.
@@ -71,6 +80,7 @@ impl Log {
             lines: Mutex::default(),
             history: Mutex::default(),
             reports: Mutex::default(),
+            evictions: Mutex::default(),
             losses: Mutex::default(),
             fenced: Mutex::default(),
             log_readers: Mutex::default(),
@@ -85,6 +95,10 @@ impl Log {
 
     pub(crate) fn reports(&self) -> MutexGuard<'_, Vec<(Millis, Report)>> {
         self.0.reports.lock().expect("lock is not poisoned")
+    }
+
+    pub(crate) fn evictions(&self) -> MutexGuard<'_, Vec<Eviction>> {
+        self.0.evictions.lock().expect("lock is not poisoned")
     }
 
     pub(crate) fn losses(&self) -> MutexGuard<'_, BTreeMap<String, Millis>> {
@@ -143,6 +157,11 @@ impl Log {
             }
             "write_back_abandoned" => report(Report::GivenUp(line.field("key").into())),
             "claim_unrecorded" => report(Report::Unrecorded(line.field("key").into())),
+            "evicted_for_move" => self.evictions().push(Eviction {
+                at: now(),
+                victim: line.field("victim").into(),
+                moved: line.field("moved").into(),
+            }),
             "value_removed" => {
                 let reason = line.field("reason");
                 if reason == "lost" {

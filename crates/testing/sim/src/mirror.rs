@@ -66,8 +66,13 @@ pub(crate) async fn discard_all(leader: &LeaderClient) -> Result<(), Error> {
     Ok(())
 }
 
+/// Returns the key of a file in the database of the mirrors.
+pub(crate) fn key_of(file: u64) -> String {
+    format!("file{file}")
+}
+
 async fn declare(leader: &LeaderClient, file: u64) -> Result<SuppliedObject, Error> {
-    let (key, size) = (format!("file{file}").into(), length_of(file) as u64);
+    let (key, size) = (key_of(file).into(), length_of(file) as u64);
     let leader = leader.hidden(HiddenDatabase::Mirrors);
     leader.declare(key, 1, size, None, CACHE_TIMEOUT).await
 }

@@ -79,6 +79,7 @@ async fn forward(world: Arc<World>, name: usize, mut stream: SimulatedStream) {
         // Longer than any wake waits.
         return sleep(Duration::from_secs(20)).await;
     }
+    world.state().woken_at.insert(name, now());
     let current = world.state().current[name].clone();
     let instance = match current {
         Some(instance) => instance,
@@ -266,23 +267,11 @@ pub(crate) fn start_proxy(world: &Arc<World>) -> Run {
         format!("--advertise={address}:{NODES},{LEADERS}"),
     ];
     let replica_flags = replica_flags.into_iter().filter(|_| world.has_replicas());
-    let origin = world.writable_origin.as_ref().map_or(String::new(), |it| {
-        format!("=s3://origin,write=back{}", it.state().settings)
-    });
-    let mut gateway_flags = match (&world.plan, &world.disk_plan) {
-        (Some(plan), _) => plan.flags(),
-        (None, Some(plan)) => plan.flags(),
-        (None, None) => vec![format!("--bucket={BUCKET}{origin}")],
-    };
-    gateway_flags.push(format!("--s3-port={S3}"));
-    let gateway_flags = gateway_flags.into_iter().filter(|_| world.has_gateway);
+    let gateway_flags = gateway_flags(world)
+        .into_iter()
+        .filter(|_| world.has_gateway);
     let flags = flags.into_iter().chain(replica_flags).chain(gateway_flags);
     let mut options = ProxyFlags::parse_from(flags).options;
-    if world.has_gateway {
-        options.proxy.gateway.s3.min_part_bytes = 1;
-        let of_plan = world.disk_plan.as_ref().map(|plan| plan.page_bytes);
-        options.proxy.tiers.page_bytes = of_plan.or(Some(crate::origin::PAGE_BYTES));
-    }
     let mut observations = world.state().observation.subscribe();
     if !observations.borrow().pods.is_empty() {
         observations.mark_changed();
@@ -307,9 +296,8 @@ pub(crate) fn start_proxy(world: &Arc<World>) -> Run {
         tiers.checkpoint_every = store.checkpoint_every;
         tiers.store_max_objects = store.objects;
     }
-    if let Some(origin) = &world.writable_origin {
-        options.proxy.tiers.origins.origin_source = Some(origin.clone());
-        drop(options.proxy.resolve().expect("there is no password file"));
+    if world.has_gateway {
+        configure_gateway(world, &mut options);
     }
     if let Some(origin) = &world.origin {
         let tiers = &mut options.proxy.tiers;
@@ -336,6 +324,36 @@ pub(crate) fn start_proxy(world: &Arc<World>) -> Run {
     run
 }
 
+/// Returns the flags for the S3 port and its buckets.
+fn gateway_flags(world: &World) -> Vec<String> {
+    let mut flags = if let Some(plan) = &world.plan {
+        plan.flags()
+    } else if let Some(plan) = &world.disk_plan {
+        plan.flags()
+    } else if let Some(settings) = &world.settings {
+        settings.flags()
+    } else {
+        let origin = world.writable_origin.as_ref().map_or(String::new(), |it| {
+            format!("=s3://origin,write=back{}", it.state().settings)
+        });
+        vec![format!("--bucket={BUCKET}{origin}")]
+    };
+    flags.push(format!("--s3-port={S3}"));
+    flags
+}
+
+/// Sets the options of a gateway that have no flags.
+fn configure_gateway(world: &World, options: &mut ReplicaOptions) {
+    options.proxy.gateway.s3.min_part_bytes = 1;
+    let of_plan = world.disk_plan.as_ref().map(|plan| plan.page_bytes);
+    let of_settings = world.settings.as_ref().map(|it| it.page_bytes);
+    options.proxy.tiers.page_bytes = of_plan.or(of_settings).or(Some(crate::origin::PAGE_BYTES));
+    if let Some(origin) = &world.writable_origin {
+        options.proxy.tiers.origins.origin_source = Some(origin.clone());
+        drop(options.proxy.resolve().expect("there is no password file"));
+    }
+}
+
 /// Starts a replica that only follows. DNS does not list it, and nothing restarts it.
 pub(crate) fn start_front(world: &Arc<World>) -> Run {
     let id = u32::from(u16::MAX);
@@ -347,7 +365,7 @@ pub(crate) fn start_front(world: &Arc<World>) -> Run {
         front_mode: world.link_modes[0],
         term: CancellationToken::new(),
     };
-    let mut options = ProxyFlags::parse_from([
+    let flags = [
         "proxy".to_owned(),
         "--front-only".into(),
         format!("--encrypt-links={}", front.front_mode),
@@ -355,12 +373,11 @@ pub(crate) fn start_front(world: &Arc<World>) -> Run {
         format!("--listen={address}:{REDIS}"),
         format!("--admin-listen={address}:{ADMIN}"),
         format!("--secret={SECRET}"),
-        format!("--bucket={BUCKET}"),
-        format!("--s3-port={S3}"),
         "--hot-cache-bytes=0B".into(),
-    ])
-    .options;
-    options.proxy.gateway.s3.min_part_bytes = 1;
+    ];
+    let flags = flags.into_iter().chain(gateway_flags(world));
+    let mut options = ProxyFlags::parse_from(flags).options;
+    configure_gateway(world, &mut options);
     let term = Box::pin(front.term.clone().cancelled_owned());
     let world = world.clone();
     front.process.spawn(async move {

@@ -210,6 +210,59 @@ pub enum Saves {
     FailingPool,
 }
 
+/// What the seed switches on or off in [`Directed::RandomSettings`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Feature {
+    /// A class of disk nodes.
+    Disks,
+    /// A backing store.
+    Store,
+    /// A bucket with a read-only origin.
+    Origins,
+    /// The pages of a mirror.
+    Mirrors,
+    /// A pin, which needs an origin.
+    Pins,
+    /// Buckets with a `quota`.
+    Quotas,
+    /// A bucket with `evict=never`.
+    EvictNever,
+    /// A bucket with `write=back`.
+    WriteBack,
+    /// Buckets with a `class`, which needs disks.
+    Classes,
+    /// Buckets with a `ttl`.
+    Ttls,
+    /// Three hosts, of which the cache must survive one.
+    Hosts,
+    /// A front beside two replicas.
+    Fronts,
+    /// Nodes that are preempted.
+    Preemption,
+    /// A pool that grows and shrinks with its content.
+    Growth,
+}
+
+impl Feature {
+    /// All features. Any two can be combined.
+    pub const ALL: [Self; 14] = [
+        Self::Disks,
+        Self::Store,
+        Self::Origins,
+        Self::Mirrors,
+        Self::Pins,
+        Self::Quotas,
+        Self::EvictNever,
+        Self::WriteBack,
+        Self::Classes,
+        Self::Ttls,
+        Self::Hosts,
+        Self::Fronts,
+        Self::Preemption,
+        Self::Growth,
+    ];
+}
+
 /// A scripted scenario. The scripts are in the `directed` module.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Directed {
@@ -429,6 +482,8 @@ pub enum Directed {
     FullDisks,
     /// Like `FullDisks`, but disks also fail reads, and return other bytes.
     DamagedDisks,
+    /// The seed chooses the [`Feature`]s, their sizes and the faults.
+    RandomSettings,
 }
 
 impl Directed {
@@ -541,6 +596,7 @@ impl Directed {
         Self::WeakPromotion,
         Self::FullDisks,
         Self::DamagedDisks,
+        Self::RandomSettings,
     ];
 
     /// Returns whether the bucket of this scenario is written back.
@@ -572,6 +628,7 @@ impl Directed {
                 | Self::IdleBacklog
                 | Self::FullDisks
                 | Self::DamagedDisks
+                | Self::RandomSettings
         )
     }
 
@@ -697,6 +754,7 @@ impl Directed {
             | Self::IdleBacklog
             | Self::FullDisks
             | Self::DamagedDisks
+            | Self::RandomSettings
             | Self::Uncommitted => Faults::Within,
             // These scenarios depend on an order of events that long random delays would break.
             Self::Overtaken

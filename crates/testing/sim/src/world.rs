@@ -23,10 +23,11 @@ use crate::{
     drives::Drives,
     etags::Etags,
     history::{BUCKET, History, Millis, name},
-    log::{Log, Report},
+    log::{Eviction, Log, Report},
     origin::SimulatedOrigin,
     saves::plan::Plan,
-    scenario::{Directed, Faults, Scenario},
+    scenario::{Directed, Faults, Feature, Scenario},
+    settings::Settings,
     swarm::Swarm,
     witness::SimulatedWitness,
     writable_origin::WritableOrigin,
@@ -90,6 +91,10 @@ pub(crate) struct WorldState {
     /// All running instances, by ID.
     pub(crate) instances: BTreeMap<u32, Instance>,
     pub(crate) runs: BTreeMap<u32, Run>,
+    /// The front that clients use beside the proxies, if they use one.
+    pub(crate) front: Option<Run>,
+    /// When each node last had a wake, by its index.
+    pub(crate) woken_at: BTreeMap<usize, Millis>,
     pub(crate) made_instances: u32,
     pub(crate) made_runs: u32,
     /// The hosts on which no node can start.
@@ -142,6 +147,8 @@ pub(crate) struct World {
     pub(crate) plan: Option<Plan>,
     /// The configuration of a scenario with failing disks.
     pub(crate) disk_plan: Option<disk_plan::Plan>,
+    /// The configuration of a scenario with random settings.
+    pub(crate) settings: Option<Settings>,
     pub(crate) drives: Drives,
     /// True once fault injection has ended.
     pub(crate) is_calm: AtomicBool,
@@ -150,7 +157,12 @@ pub(crate) struct World {
 }
 
 impl World {
-    pub(crate) fn new(scenario: &Scenario, swarm: Swarm, log: Log) -> Arc<Self> {
+    pub(crate) fn new(
+        scenario: &Scenario,
+        swarm: Swarm,
+        settings: Option<Settings>,
+        log: Log,
+    ) -> Arc<Self> {
         let faults = scenario.faults;
         infinicache_socket::simulation::begin(faults == Faults::Often && chance(33));
         let observer = log.clone();
@@ -161,7 +173,8 @@ impl World {
         });
         let state = WorldState {
             current: vec![None; swarm.names],
-            survives_host: scenario.survives_host,
+            survives_host: scenario.survives_host
+                || settings.as_ref().is_some_and(|it| it.has(Feature::Hosts)),
             ..WorldState::default()
         };
         let writes_back =
@@ -184,7 +197,10 @@ impl World {
                 .and_then(|it| disk_plan::Plan::draw(it, &swarm)),
             drives: Drives::draw(&swarm),
             swarm,
-            replicas: scenario.replicas,
+            replicas: settings
+                .as_ref()
+                .map_or(scenario.replicas, |it| it.replicas),
+            settings,
             has_halves: scenario.has_halves,
             has_attributes: scenario.has_attributes,
             has_follower_uploads: scenario.has_follower_uploads,
@@ -242,6 +258,11 @@ impl World {
     /// Returns what the proxies have logged about their backlogs, and when.
     pub(crate) fn reports(&self) -> Vec<(Millis, Report)> {
         self.log.reports().clone()
+    }
+
+    /// Returns what the proxies have evicted for moves.
+    pub(crate) fn evictions(&self) -> Vec<Eviction> {
+        self.log.evictions().clone()
     }
 
     /// Returns whether a proxy has reported the loss of the value of `key` at `since` or later.

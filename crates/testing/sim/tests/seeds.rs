@@ -9,7 +9,7 @@ mod search;
 
 use std::env;
 
-use infinicache_sim::{Directed, Faults, Outcome, RULES, Saves, Scenario, run};
+use infinicache_sim::{Directed, Faults, Feature, Outcome, RULES, Saves, Scenario, run};
 use infinicache_wire::LinkEncryption::{Off, Prefer, Require};
 
 use self::search::{chosen_faults, search, setting};
@@ -49,6 +49,12 @@ const SAVE_SEEDS: Seeds = Seeds { short: 1, full: 30 };
 const DISK_SEEDS: Seeds = Seeds {
     short: 3,
     full: 100,
+};
+
+/// Seeds with random settings.
+const SETTINGS_SEEDS: Seeds = Seeds {
+    short: 12,
+    full: 2_000,
 };
 
 /// Seeds per directed scenario. Some scenarios reach a fail point with only half of their seeds.
@@ -397,6 +403,24 @@ fn full_and_damaged_disks_lose_only_what_is_reported() {
                 count < DISK_SEEDS.full || sum.served.contains_key(event),
                 "no {event}: {sum:?}"
             );
+        }
+    }
+}
+
+#[test]
+fn random_settings_keep_their_promises() {
+    let count = SETTINGS_SEEDS.count();
+    let sum = search_or_panic(count, &Scenario::directed(Directed::RandomSettings));
+    if count >= SETTINGS_SEEDS.full {
+        let features = Feature::ALL.len();
+        assert_eq!(sum.pairs.len(), features * (features - 1) / 2, "{sum:?}");
+        for event in [
+            "eviction for an idle move",
+            "preemption",
+            "refused write",
+            "run with room for everything",
+        ] {
+            assert!(sum.served.contains_key(event), "no {event}: {sum:?}");
         }
     }
 }

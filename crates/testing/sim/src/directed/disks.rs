@@ -3,11 +3,9 @@
 //! A loss then has no excuse but damage, so the checks can be exact. Clients write values that are never evicted, save
 //! to a write-back bucket and read an origin, by all protocols and through both proxies.
 //!
-//! - `client` writes and reads a key in a random way.
 //! - `workload` sends the requests, and checks each reply.
 //! - `verdict` checks the cache once the faults have ended.
 
-mod client;
 mod verdict;
 mod workload;
 
@@ -18,9 +16,11 @@ use infinicache_host::{simulation::Barrier, task};
 use tracing::info;
 
 use self::workload::Workload;
-use super::{hosts::Outcome, stage::pause};
+use super::{
+    hosts::Outcome,
+    stage::{pause, until_violation},
+};
 use crate::{
-    clients,
     draw::{chance, one_of},
     faults,
     history::now,
@@ -30,21 +30,7 @@ use crate::{
 
 /// Runs the scenario, and records its violations.
 pub(super) async fn play(world: &Arc<World>) {
-    let violated = async {
-        while world.is_sound() {
-            pause(500, 501).await;
-        }
-    };
-    let played = tokio::select! {
-        biased;
-        () = violated => Ok(()),
-        played = clients::reader().spawn(run(world.clone())) => {
-            played.map_err(|error| error.to_string()).flatten()
-        }
-    };
-    if let Err(reason) = played {
-        world.violation(reason);
-    }
+    until_violation(world, run(world.clone())).await;
     // The workload has checked each loss.
     world.history().losses = 0;
 }

@@ -1,6 +1,6 @@
 //! Scenarios in which nodes share hosts, which start late and die.
 
-use std::{ops::Range, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
 use infinicache_socket::simulation::switch_off;
 use infinicache_wire::{cache_report::CacheReport, control::Located};
@@ -364,12 +364,20 @@ pub(crate) async fn report(world: &World) -> Outcome<CacheReport> {
     serde_json::from_str(body).map_err(|it| it.to_string())
 }
 
-pub(crate) async fn metric(world: &World, name: &str) -> Outcome<u64> {
+/// Returns the leader's metrics, by their names without the common prefix.
+pub(super) async fn metrics(world: &World) -> Outcome<BTreeMap<String, u64>> {
     let run = audit::leader(world).await.ok_or("there is no leader")?;
-    let metrics = pages::metrics(run.admin())
+    let all = pages::metrics(run.admin())
         .await
         .map_err(|it| it.to_string())?;
-    Ok(metrics[&format!("infinicache_proxy_{name}")])
+    let of_leader = |(name, value): (String, u64)| {
+        Some((name.strip_prefix("infinicache_proxy_")?.to_owned(), value))
+    };
+    Ok(all.into_iter().filter_map(of_leader).collect())
+}
+
+pub(crate) async fn metric(world: &World, name: &str) -> Outcome<u64> {
+    Ok(metrics(world).await?[name])
 }
 
 async fn until_reported(world: &World, survives: bool, code: &str) -> Outcome {

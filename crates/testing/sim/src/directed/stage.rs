@@ -49,6 +49,26 @@ pub(super) async fn until(holds: impl Fn() -> bool) {
     let _ = timeout(WAIT_TIMEOUT, waiting).await;
 }
 
+/// Runs `script` in a client's process until it ends or anything records a violation. Its error is a violation too.
+pub(super) async fn until_violation(
+    world: &World,
+    script: impl Future<Output = Result<(), String>> + Send + 'static,
+) {
+    let violated = async {
+        while world.is_sound() {
+            pause(500, 501).await;
+        }
+    };
+    let played = tokio::select! {
+        biased;
+        () = violated => Ok(()),
+        played = reader().spawn(script) => played.map_err(|error| error.to_string()).flatten(),
+    };
+    if let Err(reason) = played {
+        world.violation(reason);
+    }
+}
+
 /// Waits until a task reaches `barrier`. Returns `false` on timeout.
 pub(super) async fn reached(barrier: &Barrier) -> bool {
     timeout(WAIT_TIMEOUT, barrier.reached()).await.is_ok()

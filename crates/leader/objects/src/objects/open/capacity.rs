@@ -8,6 +8,7 @@ use infinicache_host::{boxed, clock};
 use infinicache_keys::role::Role;
 use infinicache_pool::Member;
 use infinicache_wire::WriteId;
+use tracing::trace;
 
 use super::Writes;
 use crate::{
@@ -228,6 +229,10 @@ impl Writes {
         };
         let catalog = &self.deletes.metadata.catalog;
         self.reservations.reserve_shares(shares, by, |victim| {
+            if write.migrates {
+                let (victim, moved) = (victim.key().escape_ascii(), write.key.escape_ascii());
+                trace!(event = "evicted_for_move", %victim, %moved, "evicted for a move");
+            }
             // The value of the key goes with any of its extents.
             let is_gone = write.blind && victim.is_internal() && catalog.peek(&write.key).is_none();
             state.evicted_previous_value |= victim.key() == write.key || is_gone;

@@ -6,12 +6,10 @@ use infinicache_wire::{
     write_back::{BacklogReply, BacklogRequest},
 };
 
-use super::{
-    client,
-    workload::{PINNED, Workload},
-};
+use super::workload::{PINNED, Workload};
 use crate::{
     directed::{
+        any_client as client,
         hosts::{Outcome, eventually, metric, send},
         stage::pause,
     },

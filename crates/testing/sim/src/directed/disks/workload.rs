@@ -11,10 +11,10 @@ use infinicache_wire::pins::Pin;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::task::JoinHandle;
 
-use super::client;
 use crate::{
     audit,
     directed::{
+        any_client as client,
         hosts::{Outcome, eventually},
         stage::pause,
     },

@@ -1,4 +1,4 @@
-//! Writes and reads a key by a random protocol, through a random proxy. A key starts with its bucket.
+//! Writes and reads a key by a random protocol, through a random proxy or front. A key starts with its bucket.
 
 use std::time::Duration;
 
@@ -52,10 +52,7 @@ pub(super) async fn write(world: &World, key: &str, value: Bytes) -> Outcome {
                 .map_err(describe),
         }
     };
-    let written = timeout(REQUEST_TIMEOUT, writing)
-        .await
-        .map_err(describe)
-        .flatten();
+    let written = within_timeout(writing).await;
     info!(key, size, way, ?written, "a write has ended");
     written
 }
@@ -84,13 +81,23 @@ pub(super) async fn read(world: &World, key: &str) -> Outcome<Option<Bytes>> {
             _ => unless_miss(library(&run).await?.get(key).await),
         }
     };
-    let read = timeout(REQUEST_TIMEOUT, reading)
-        .await
-        .map_err(describe)
-        .flatten();
+    let read = within_timeout(reading).await;
     let size = read.as_ref().map(|value| value.as_ref().map(Bytes::len));
     info!(key, way, ?size, "a read has ended");
     read
+}
+
+/// Deletes `key`. After an error the outcome is unknown.
+pub(super) async fn delete(world: &World, key: &str) -> Outcome {
+    let (bucket, name) = split(key);
+    let deleting = Request::in_bucket("DELETE", bucket, name).send(any_proxy(world)?.s3());
+    within_timeout(async { deleting.await.map(drop).map_err(describe) }).await
+}
+
+/// Runs `request` for as long as a client waits.
+pub(super) async fn within_timeout<T>(request: impl Future<Output = Outcome<T>>) -> Outcome<T> {
+    let result = timeout(REQUEST_TIMEOUT, request).await;
+    result.map_err(describe).flatten()
 }
 
 /// Returns the keys of `bucket`.
@@ -141,7 +148,8 @@ async fn library(run: &Run) -> Outcome<Client> {
 }
 
 fn any_proxy(world: &World) -> Outcome<Run> {
-    let runs = Vec::from_iter(world.state().runs.values().cloned());
+    let state = world.state();
+    let runs = Vec::from_iter(state.runs.values().chain(&state.front).cloned());
     pick(&runs).ok_or_else(|| "there is no proxy".into())
 }
 
