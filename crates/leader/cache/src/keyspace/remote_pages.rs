@@ -216,6 +216,12 @@ impl Keyspace {
         match self.read(&found, range).await {
             Ok(reader) => reader.ok_or(PageError::Changed),
             Err(ReadError::Final(error)) => Err(PageError::Unavailable(error.to_string())),
+            // Only the reader's lease still holds it, so it would be found, and fail, for as long as the reader retries.
+            Err(ReadError::Replaced(_))
+                if self.find_version(&key, &request.record, None).is_none() =>
+            {
+                Err(PageError::Changed)
+            }
             Err(ReadError::Replaced(error) | ReadError::Transient(error)) => Err(error.into()),
         }
     }
