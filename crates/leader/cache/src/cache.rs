@@ -130,7 +130,7 @@ impl Cache {
 
         let pace = Arc::<Pace>::default();
         let pages = Pages::new(objects.budget().clone());
-        let transfers = Transfers::new(settings.buffer_bytes, nodes.clone(), &parts);
+        let transfers = Transfers::new(settings.buffer_bytes, nodes.clone());
         let maintenance = Maintenance::new(
             objects.clone(),
             nodes.clone(),
@@ -141,7 +141,6 @@ impl Cache {
         let parking = Parking::new(
             objects.clone(),
             nodes.clone(),
-            transfers.clone(),
             &parts,
             pace,
             pages.clone(),

@@ -5,6 +5,7 @@ use std::{num::NonZero, path::PathBuf, sync::Arc, time::Duration};
 use anyhow::Context;
 use clap::Args;
 use infinicache_daemon::{ByteSize, LastGood, parse_duration};
+use infinicache_maintenance::ClassOptions;
 use infinicache_origin::OriginOptions;
 use infinicache_parking::ParkingOptions;
 use infinicache_read_through::Collection;
@@ -247,6 +248,13 @@ impl TierOptions {
             .chain(self.origins.environment())
     }
 
+    pub(crate) fn classes(&self) -> ClassOptions {
+        ClassOptions {
+            demote_after: self.demote_after,
+            demotion_wait: self.demotion_wait,
+        }
+    }
+
     pub(crate) fn parking(&self) -> ParkingOptions {
         ParkingOptions {
             park_after: self.park_after,
@@ -255,8 +263,6 @@ impl TierOptions {
                 bytes: self.store_max_bytes.0,
             },
             store_rate: Rate::new(self.store_bytes_per_second, 256 << 20),
-            demote_after: self.demote_after,
-            demotion_wait: self.demotion_wait,
             backup_wait: self.backup_wait,
         }
     }

@@ -1,50 +1,39 @@
 //! Moves chunks off members that are draining.
 //!
-//! The member copies each chunk directly to its target, so the data does not pass through the
-//! proxy. The chunk is then registered like a rebuilt one, and the member frees its copy. If the
-//! direct copy fails, the proxy rebuilds the chunk on the target. The target is never draining
-//! itself. The draining member's successor is preferred, so that nodes hand over pairwise when all
-//! are replaced at the same time, unless it has started on a host that has enough of the chunks.
+//! The target of a chunk is never draining itself. The draining member's successor is preferred, so that nodes hand over
+//! pairwise when all are replaced at the same time, unless it has started on a host that has enough of the chunks.
 //!
-//! A draining member exits within seconds, so evacuation runs at nearly full speed. Recently used
-//! objects may evict others to get space, while the rest use only free space. An object whose chunk
-//! was not moved in time becomes degraded. A member that is only surplus can stay, so its chunks evict nothing.
+//! A draining member exits within seconds, so evacuation runs at nearly full speed. An object whose chunk was not moved
+//! in time becomes degraded. A member that is only surplus can stay, so nothing forces the move of its chunks.
 //!
-//! An object that is never evicted always evicts others, and goes to another node if it does not fit on
-//! the successor. An unflushed write is re-encoded if its code is too wide for the nodes or hosts that stay.
+//! An object that is never evicted goes to another node if it does not fit on the successor. An unflushed write is
+//! re-encoded if its code is too wide for the nodes or hosts that stay.
 //!
 //! If the successor is smaller, the cache is being shrunk. Then every object tries the other nodes, and is
 //! evicted if none has room. Otherwise each member would run until its drain times out.
 //!
 //! If no successor can start, [`rescue`](super::rescue) takes over.
 
-use std::{slice, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use infinicache_engine::{Error, Holders};
 use infinicache_host::{clock, fail_point};
-use infinicache_objects::{Damage, HostCounts, Object, ObjectRef, Protection, Share, Worth};
+use infinicache_objects::{Damage, HostCounts, Object, ObjectRef, Protection};
 use infinicache_pool::Member;
-use infinicache_wire::{NodeClass, Reply, Request, copy::Target};
+use infinicache_wire::NodeClass;
 use tokio::time;
-use tracing::{Instrument, debug, info_span};
+use tracing::{Instrument, debug, info, info_span};
 
 use crate::{
-    full_disks,
+    cause::Cause,
     maintenance::Maintenance,
     rate_limiter::RateLimiter,
-    repair::{check_may_evict, check_rewritten, rebuild_chunks, reencode, taken_nodes},
+    refit,
+    relocation::{Destination, Moved},
+    repair::taken_nodes,
     repair_queue::worker::Worker,
     rescue::Rescue,
 };
-
-/// The base timeout of a copy. The transfer time at [`MIN_COPY_RATE`] is added to it.
-const COPY_DEADLINE: Duration = Duration::from_secs(3);
-
-/// The maximum timeout of a copy, which is about how long a draining node keeps running.
-const MAX_COPY_TIME: Duration = Duration::from_secs(20);
-
-/// The rate in bytes per second below which a copy is not worth waiting for.
-const MIN_COPY_RATE: u64 = 8 << 20;
 
 /// The most value bytes that the proxy re-encodes instead of letting a draining member copy its
 /// chunks: 5 s at 100 MiB/s. With more, the member could exit first, so the chunks move to crowded
@@ -54,15 +43,11 @@ const MAX_REWRITE_BYTES: u64 = 500 << 20;
 /// How long a chunk waits for the successor of a disk node, before it goes to another node.
 const SUCCESSOR_WAIT: Duration = Duration::from_secs(15);
 
-/// Extra time for the reply to arrive.
-const MARGIN: Duration = Duration::from_secs(1);
-
 /// Evacuates the objects in the queue at the full rate of `limiter`. Never returns.
 ///
 /// An object is re-encoded once the pool has been too small for its code for `reencode_after`.
 pub(crate) async fn run(cache: Maintenance, limiter: RateLimiter, reencode_after: Duration) {
-    let queue = &cache.repairs;
-    let mut worker = Worker::new(queue.clone(), Damage::Draining);
+    let mut worker = Worker::new(cache.repairs.clone(), Damage::Draining);
     loop {
         let object = worker.next().await;
         let started = clock::now();
@@ -71,7 +56,7 @@ pub(crate) async fn run(cache: Maintenance, limiter: RateLimiter, reencode_after
             .instrument(span)
             .await;
         if object.is_degraded() {
-            queue.add(&object, Damage::Degraded);
+            cache.enqueue(&object, Damage::Degraded);
         }
         let bytes = match evacuated {
             Ok(bytes) => {
@@ -119,12 +104,11 @@ async fn move_chunks(cache: &Maintenance, object: &Arc<Object>) -> Result<u64, E
     let listed = || cache.nodes.list().classes().get(&class).copied();
     if !class.is_memory() && listed() < Some(object.code().width()) {
         // The class is shrinking and has too few nodes for this code.
-        return Box::pin(reencode(cache, object))
-            .await
-            .map(|_| object.stored_size());
+        refit::run(cache, object, Cause::Repair).await?;
+        return Ok(object.stored_size());
     }
-    if full_disks::are_in_the_way(cache, object, &taken_nodes(&cache.holders(object))) {
-        check_rewritten(cache, object, full_disks::rewrite(cache, object).await?)?;
+    if refit::are_disks_full(cache, object, &taken_nodes(&cache.holders(object))) {
+        refit::run(cache, object, Cause::FullDisks).await?;
         return Ok(object.stored_size());
     }
     let mut moved = 0;
@@ -146,12 +130,18 @@ async fn move_chunks(cache: &Maintenance, object: &Arc<Object>) -> Result<u64, E
         {
             return Ok(moved + object.stored_size());
         }
-        let target = match reserve_somewhere(cache, object, index, &source, target?).await {
+        let route = match move_somewhere(cache, object, index, &source, target?).await {
+            Ok(Moved::Gone) => break,
+            Ok(Moved::Copied) => "direct",
+            Ok(_) => "relayed",
             Err(Error::OutOfMemory(_)) if evict_if_shrinking(cache, object, &source) => break,
-            reserved => reserved?,
-        };
-        let Some(route) = move_chunk(cache, object, index, &source, target).await? else {
-            break;
+            // Otherwise the object would count as degraded, and be tried every second, until the scale-down times out.
+            Err(Error::OutOfMemory(_)) if !source.is_draining() => {
+                info!(member = %source.id, "a chunk fits on no other node; keeping the node");
+                cache.nodes.departures().set_surplus(source.id, false);
+                continue;
+            }
+            Err(error) => return Err(error),
         };
         let bytes = ObjectRef(object.clone()).geometry().chunk_len(index);
         cache.metrics.evacuated(route, bytes);
@@ -160,26 +150,42 @@ async fn move_chunks(cache: &Maintenance, object: &Arc<Object>) -> Result<u64, E
     Ok(moved)
 }
 
-/// Reserves space for a chunk from `source` on `target` or another member, and returns that member.
-async fn reserve_somewhere(
+/// Moves a chunk from `source` to `target`, or to another member if that has no room.
+async fn move_somewhere(
     cache: &Maintenance,
     object: &Arc<Object>,
     index: usize,
     source: &Member,
     mut target: Arc<Member>,
-) -> Result<Arc<Member>, Error> {
+) -> Result<Moved, Error> {
     let mut avoided = Vec::from_iter((!source.is_draining()).then_some(source.node));
-    while let Err(error) = reserve_capacity(cache, object, index, source, &target).await {
-        let tries_others = is_kept(cache, object) || has_smaller_successor(cache, source);
-        if !tries_others || fail_point("full_successor_is_passed") {
-            return Err(error);
-        }
+    let cause = if source.is_draining() {
+        let was_used = object.reference_bit().is_set();
+        Cause::Drain { was_used }
+    } else {
+        Cause::Improvement
+    };
+    loop {
         // Placement would choose the same node again. It fails once none is left.
         avoided.push(target.node);
-        let next = place(cache, object, source, &avoided).await;
-        target = next.map_err(|_| error)?;
+        let targets = [(index, target)];
+        let moved = cache
+            .relocate(object, Destination::Members(&targets), cause)
+            .await;
+        let Err(Error::OutOfMemory(_)) = moved else {
+            return moved;
+        };
+        let tries_others = !source.is_draining()
+            || cache.objects.loss(object).is_kept()
+            || has_smaller_successor(cache, source);
+        if !tries_others || fail_point("full_successor_is_passed") {
+            return moved;
+        }
+        let Ok(next) = place(cache, object, source, &avoided).await else {
+            return moved;
+        };
+        target = next;
     }
-    Ok(target)
 }
 
 fn has_smaller_successor(cache: &Maintenance, source: &Member) -> bool {
@@ -190,9 +196,9 @@ fn has_smaller_successor(cache: &Maintenance, source: &Member) -> bool {
 /// Evicts an object that fits nowhere, if the cache is being shrunk. Returns whether it did.
 fn evict_if_shrinking(cache: &Maintenance, object: &Arc<Object>, source: &Member) -> bool {
     has_smaller_successor(cache, source)
-        && !is_kept(cache, object)
+        && !cache.objects.loss(object).is_kept()
         && !fail_point("shrinking_evicts")
-        && check_may_evict(cache, source.class).is_ok()
+        && !(source.class.is_memory() && cache.growth.grows_for_repair())
         && cache.chunks.evict(object)
 }
 
@@ -230,7 +236,7 @@ async fn rewrite_instead(
     if !is_better {
         return Ok(false);
     }
-    let rewritten = reencode(cache, object).await;
+    let rewritten = refit::run(cache, object, Cause::Repair).await;
     Ok(rewritten
         .inspect_err(|error| debug!(?object, %error, "cannot re-encode an unflushed write"))
         .is_ok())
@@ -243,41 +249,6 @@ fn staying_hosts(holders: &[Option<Arc<Member>>]) -> HostCounts {
         .flatten()
         .filter(|member| !member.must_evacuate());
     staying.map(|member| member.host()).collect()
-}
-
-/// Moves a chunk to a member on which space is reserved for it. Returns the route, `direct` or
-/// `relayed`, or `None` if the object was overwritten or deleted in the meantime.
-///
-/// # Errors
-///
-/// Fails if the chunk was not moved. The reservation is then released.
-pub(crate) async fn move_chunk(
-    cache: &Maintenance,
-    object: &Arc<Object>,
-    index: usize,
-    source: &Member,
-    target: Arc<Member>,
-) -> Result<Option<&'static str>, Error> {
-    let reply = copy(cache, object, index, source, &target).await;
-    let chunks = &cache.chunks;
-    let register = |is_complete| chunks.register_or_free(object, index, &target, is_complete);
-    if object.is_dead() {
-        register(false).await;
-        return Ok(None);
-    }
-    let (route, registered) = match reply {
-        Reply::Done { .. } => ("direct", register(true).await),
-        reply => {
-            let (from, to) = (source.id, target.id);
-            debug!(%from, %to, ?reply, "direct chunk copy failed; rebuilding through the proxy");
-            let restored = rebuild_chunks(cache, object, vec![(index, target)]).await?;
-            ("relayed", !restored.is_empty())
-        }
-    };
-    if !registered && !object.is_dead() {
-        return Err(Error::Unreachable("the chunk could not be moved".into()));
-    }
-    Ok(registered.then_some(route))
 }
 
 /// Chooses the member that receives a chunk from `source`.
@@ -329,90 +300,4 @@ async fn place(
         .await?;
     let target = placed.into_iter().next();
     target.ok_or_else(|| Error::Unreachable("no node can take the chunk".into()))
-}
-
-fn is_kept(cache: &Maintenance, object: &Object) -> bool {
-    cache.objects.retention().worth(object) == Worth::Kept
-        || cache.placement.promise(object).is_some()
-}
-
-/// Reserves space on `target`. Evicts other objects only if `source` is about to exit, and `object` is never evicted or
-/// was used recently.
-async fn reserve_capacity(
-    cache: &Maintenance,
-    object: &Arc<Object>,
-    index: usize,
-    source: &Member,
-    target: &Arc<Member>,
-) -> Result<(), Error> {
-    let bytes = object.footprint(index);
-    if cache.chunks.reserve_free(slice::from_ref(target), bytes) {
-        return Ok(());
-    }
-    if !source.is_draining() || !object.reference_bit().is_set() && !is_kept(cache, object) {
-        let text = "no free space for a chunk that is cold or can stay";
-        return Err(Error::OutOfMemory(text.into()));
-    }
-    let share = Share::whole(target.clone(), bytes);
-    cache.chunks.reserve_for_object(object, &[share]).await
-}
-
-/// Asks `source` to copy its chunk directly to `target`.
-async fn copy(
-    cache: &Maintenance,
-    object: &Arc<Object>,
-    index: usize,
-    source: &Member,
-    target: &Member,
-) -> Reply {
-    let Some(link) = source.link().filter(|_| !target.direct.is_empty()) else {
-        return Reply::Unreachable;
-    };
-    let found = ObjectRef(object.clone());
-    let geometry = found.geometry();
-    let at_slowest = Duration::from_millis(geometry.chunk_len(index) * 1000 / MIN_COPY_RATE);
-    let deadline = (COPY_DEADLINE + at_slowest).min(MAX_COPY_TIME);
-    let request = Request::Copy {
-        chunk: object.chunk(index),
-        units: geometry.chunk_units(index),
-        target: Target {
-            address: target.direct.clone(),
-            instance: target.instance,
-            longest: geometry.unit() as u32,
-            deadline_ms: deadline.as_millis() as u32,
-            is_encrypted: target.fingerprint.is_some(),
-        },
-    };
-    let reply = link.call_within(request, deadline + MARGIN).await;
-    if reply == Reply::NotFound && cache.nodes.members().get(source.id).is_some() {
-        found.give_up(index, source.id);
-    }
-    reply
-}
-
-#[cfg(test)]
-mod tests {
-    use infinicache_objects::fixture::OneNode;
-
-    use super::*;
-    use crate::fixture::maintenance;
-
-    #[tokio::test]
-    async fn scaling_down_evicts_nothing() {
-        let node = OneNode::new().await;
-        let (cache, member) = (maintenance(&node), node.pool.awake().await);
-        let cold = node.object_of(b"cold", 2, 1000);
-        member
-            .memory
-            .allocate(cold.footprint(0) + cold.footprint(1));
-        node.insert(cold);
-        let members = slice::from_ref(&member);
-        assert!(cache.chunks.reserve_free(members, member.memory.free()));
-        let moving = node.object(1000);
-        moving.reference_bit().set();
-        member.set_surplus(true);
-        let reserved = reserve_capacity(&cache, &moving, 0, &member, &member).await;
-        assert!(cache.objects.peek(b"cold").is_some());
-        assert!(matches!(reserved, Err(Error::OutOfMemory(_))));
-    }
 }

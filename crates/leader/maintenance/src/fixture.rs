@@ -9,7 +9,7 @@ use crate::maintenance::Maintenance;
 
 pub(crate) fn maintenance(node: &OneNode) -> Maintenance {
     let nodes = &node.pool.nodes;
-    let transfers = Transfers::new(1 << 20, nodes.clone(), &node.parts);
+    let transfers = Transfers::new(1 << 20, nodes.clone());
     Maintenance::new(
         node.cache.clone(),
         nodes.clone(),

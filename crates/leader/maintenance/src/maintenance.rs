@@ -1,22 +1,19 @@
 //! The state that the tasks share, and their reports.
 
-use std::{
-    sync::{Arc, atomic::AtomicU64},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use infinicache_objects::{
-    ChunkRepair, Damage, Growth, Object, ObjectParts, Objects, Placement, Traffic, Worth,
+    ChunkRepair, Damage, Growth, Object, ObjectParts, Objects, Placement, Pressures, Room, Traffic,
 };
 use infinicache_pool::{Member, Nodes};
 use infinicache_transfers::{Pace, Rate, Transfers};
 use infinicache_wire::cache_report::{CacheReport, TransferReport};
 use prometheus_client::registry::Registry;
-use tokio::sync::RwLock;
 
 use crate::{
     metrics::MaintenanceMetrics,
     repair_queue::{Priority, RepairQueue},
+    rewrites::Rewrites,
 };
 
 /// The cache as maintenance sees it. Clones share the same state.
@@ -28,19 +25,13 @@ pub struct Maintenance {
     pub(crate) nodes: Nodes,
     pub(crate) transfers: Transfers,
     pub(crate) growth: Arc<Growth>,
+    pub(crate) room: Arc<Room>,
+    pub(crate) pressures: Arc<Pressures>,
     pub(crate) traffic: Arc<Traffic>,
     pub(crate) pace: Arc<Pace>,
     pub(crate) repairs: Arc<RepairQueue>,
     pub(crate) rewrites: Arc<Rewrites>,
     pub(crate) metrics: Arc<MaintenanceMetrics>,
-}
-
-/// The rewrites that save objects from draining members. Each needs room for two versions until it ends.
-#[derive(Default)]
-pub(crate) struct Rewrites {
-    /// Locked for reading by each one that runs.
-    pub(crate) running: RwLock<()>,
-    pub(crate) completed: AtomicU64,
 }
 
 /// The constraints that unflushed writes put on maintenance.
@@ -68,6 +59,8 @@ impl Maintenance {
             nodes,
             transfers,
             growth: parts.growth.clone(),
+            room: parts.room.clone(),
+            pressures: parts.pressures.clone(),
             traffic: parts.traffic.clone(),
             pace,
             repairs: Arc::default(),
@@ -78,22 +71,11 @@ impl Maintenance {
 
     /// Queues an object for repair or evacuation.
     pub fn enqueue(&self, object: &Arc<Object>, damage: Damage) {
-        if damage == Damage::Draining {
-            self.repairs.evacuate(object, self.priority(object));
-        } else {
-            self.repairs.add(object, damage);
-        }
-    }
-
-    fn priority(&self, object: &Object) -> Priority {
-        let is_kept = self.objects.retention().worth(object) == Worth::Kept;
-        match (object.has_other_copy(), is_kept) {
-            (false, true) => Priority::Kept,
-            (true, false) => Priority::Copy,
-            _ if !self.would_be_lost(object) => Priority::Readable,
-            (false, false) => Priority::OnlyCopy,
-            (true, true) => Priority::Pinned,
-        }
+        let priority = Priority {
+            loss: self.objects.loss(object),
+            would_be_lost: self.would_be_lost(object),
+        };
+        self.repairs.add(object, damage, priority);
     }
 
     /// Returns the holder of each chunk by index, or `None` if the chunk or its member is lost.
@@ -106,12 +88,6 @@ impl Maintenance {
     pub(crate) fn would_be_lost(&self, object: &Object) -> bool {
         let members = self.holders(object).into_iter().flatten();
         members.filter(|member| !member.is_draining()).count() < object.code().data()
-    }
-
-    /// Returns whether `object` exists nowhere else, and was promised to stay.
-    pub(crate) fn is_irreplaceable(&self, object: &Object) -> bool {
-        self.placement.promise(object).is_some()
-            || self.objects.retention().is_irreplaceable(object)
     }
 
     /// Returns how many rewrites a task without a rate limit may run concurrently.

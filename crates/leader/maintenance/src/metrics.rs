@@ -1,8 +1,9 @@
 //! Metrics of background maintenance.
 
-use std::sync::atomic::AtomicU64;
+use std::{cmp::Ordering, sync::atomic::AtomicU64};
 
 use infinicache_daemon::register_metrics;
+use infinicache_wire::NodeClass;
 use prometheus_client::{
     encoding::EncodeLabelSet,
     metrics::{counter::Counter, family::Family, gauge::Gauge},
@@ -14,7 +15,7 @@ struct ByRoute {
     route: &'static str,
 }
 
-/// The metrics of repair, evacuation, rebalancing, scrubbing and scaling.
+/// The metrics of repair, evacuation, rebalancing, classes, scrubbing and scaling.
 #[derive(Debug, Default)]
 pub(crate) struct MaintenanceMetrics {
     pub(crate) degraded: Gauge,
@@ -24,6 +25,9 @@ pub(crate) struct MaintenanceMetrics {
     to_repair: Gauge<u64, AtomicU64>,
     repair_eta: Gauge<f64, AtomicU64>,
     reencoded: Counter,
+    demoted: Counter,
+    promoted: Counter,
+    pub(crate) demotion_failures: Counter,
     evacuated: Family<ByRoute, Counter>,
     evacuated_bytes: Counter,
     evacuation_failures: Counter,
@@ -49,6 +53,9 @@ impl MaintenanceMetrics {
             to_repair: "repair_backlog" in Bytes, "Size of the chunks that are missing";
             repair_eta: "repair_eta" in Seconds, "Time to repair the backlog at the maximum rate";
             reencoded: "reencoded_objects", "Objects rewritten with a different code";
+            demoted: "demoted_objects", "Objects moved to a slower class of nodes";
+            promoted: "promoted_objects", "Objects moved to a faster class of nodes";
+            demotion_failures: "demotion_failures", "Cold objects that no slower class could take";
             evacuated: "evacuated_chunks", "Chunks moved off draining members";
             evacuated_bytes: "evacuated" in Bytes, "Size of the chunks moved off draining members";
             evacuation_failures: "evacuation_failures", "Evacuations that failed and will be retried";
@@ -92,8 +99,14 @@ impl MaintenanceMetrics {
         self.repair_eta.set(eta);
     }
 
-    pub(crate) fn reencoded(&self) {
-        self.reencoded.inc();
+    /// Counts an object that was rewritten from the class `from` in the class `to`.
+    pub(crate) fn rewritten(&self, from: NodeClass, to: NodeClass) {
+        let counter = match from.cmp(&to) {
+            Ordering::Less => &self.demoted,
+            Ordering::Equal => &self.reencoded,
+            Ordering::Greater => &self.promoted,
+        };
+        counter.inc();
     }
 
     /// Counts an evacuated chunk. `route` is `direct`, or `relayed` through the proxy.

@@ -1,7 +1,7 @@
 //! Moves chunks from full nodes to emptier ones, so that added memory and links are usable.
 //!
 //! A value needs space on as many nodes as it has chunks, so a few empty nodes are of little use
-//! while the others are full. Chunks are moved the same way as during evacuation.
+//! while the others are full.
 
 use std::{
     cmp::Reverse,
@@ -20,7 +20,11 @@ use tokio::time;
 use tracing::debug;
 
 use crate::{
-    evacuation::move_chunk, maintenance::Maintenance, rate_limiter::RateLimiter, scan::Scan,
+    cause::Cause,
+    maintenance::Maintenance,
+    rate_limiter::RateLimiter,
+    relocation::{Destination, Moved},
+    scan::Scan,
 };
 
 /// The number of chunks that move concurrently in a small pool.
@@ -250,7 +254,6 @@ impl Balance {
         Some(Move {
             index,
             bytes,
-            source,
             target,
         })
     }
@@ -259,17 +262,15 @@ impl Balance {
         let object = object.upgrade().filter(|it| !it.is_dead())?;
         let _claim = cache.repairs.claim(&object)?;
         let it = self.plan(cache, &object)?;
-        let targets = std::slice::from_ref(it.target);
-        if !cache.chunks.reserve_free(targets, it.bytes) {
-            return None;
-        }
-        let moving = move_chunk(cache, &object, it.index, it.source, it.target.clone());
-        let moved = moving.await;
-        moved
-            .inspect_err(|error| debug!(?object, %error, "cannot rebalance a chunk"))
-            .ok()??;
-        cache.metrics.rebalanced(it.bytes);
-        Some(it.bytes)
+        let targets = [(it.index, it.target.clone())];
+        let moving = cache.relocate(&object, Destination::Members(&targets), Cause::Improvement);
+        let moved = moving
+            .await
+            .inspect_err(|error| debug!(?object, %error, "cannot rebalance a chunk"));
+        (moved.ok()? != Moved::Gone).then(|| {
+            cache.metrics.rebalanced(it.bytes);
+            it.bytes
+        })
     }
 }
 
@@ -277,6 +278,5 @@ impl Balance {
 struct Move<'a> {
     index: usize,
     bytes: u64,
-    source: &'a Arc<Member>,
     target: &'a Arc<Member>,
 }

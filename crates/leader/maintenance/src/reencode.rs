@@ -13,7 +13,12 @@ use tokio::time;
 use tracing::debug;
 
 use crate::{
-    consolidation::ScaleDownPolicy, maintenance::Maintenance, rate_limiter::RateLimiter, scan::Scan,
+    cause::Cause,
+    consolidation::ScaleDownPolicy,
+    maintenance::Maintenance,
+    rate_limiter::RateLimiter,
+    relocation::{Destination, Moved},
+    scan::Scan,
 };
 
 /// The number of values that are rewritten concurrently in a small pool.
@@ -82,16 +87,10 @@ pub(crate) async fn run(cache: Maintenance, policy: ScaleDownPolicy, limiter: Op
 /// Rewrites one value, and returns its size.
 async fn rewrite(cache: &Maintenance, object: Weak<Object>) -> Option<u64> {
     let object = object.upgrade()?;
-    let rewritten = cache
-        .transfers
-        .reencode_in_free_space(&cache.objects, &object, NodeClass::Memory)
-        .await;
-    let rewritten =
-        rewritten.inspect_err(|error| debug!(?object, %error, "cannot re-encode a value"));
-    rewritten.ok()?.then(|| {
-        cache.metrics.reencoded();
-        object.stored_size()
-    })
+    let memory = Destination::Class(NodeClass::Memory);
+    let moved = cache.relocate(&object, memory, Cause::Improvement).await;
+    let moved = moved.inspect_err(|error| debug!(?object, %error, "cannot re-encode a value"));
+    (moved.ok()? == Moved::Rewritten).then(|| object.stored_size())
 }
 
 /// A snapshot of the state that determines a value's code.

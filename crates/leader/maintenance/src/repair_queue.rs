@@ -1,7 +1,7 @@
 //! Queues the objects that are degraded or have chunks on draining members.
 //!
-//! Unflushed writes come first. The others go by their [`Priority`], then by how few further losses they
-//! tolerate, and then by recent use.
+//! They go by their [`Priority`], then by how few further losses they tolerate, and then by recent use.
+//!
 //! There are two queues, because evacuation must not wait behind rebuilds. An object is in at most
 //! one queue and is processed by at most one worker, so that two of its chunks never end up on the
 //! same node.
@@ -13,6 +13,7 @@
 pub(crate) mod worker;
 
 use std::{
+    cmp::Reverse,
     collections::BTreeMap,
     sync::{Arc, Weak},
     time::Duration,
@@ -20,7 +21,7 @@ use std::{
 
 use infinicache_engine::{Error, Holders};
 use infinicache_host::{backoff::Backoff, hash::HashMap, task};
-use infinicache_objects::{Damage, Object, ObjectRef};
+use infinicache_objects::{Damage, Loss, Object, ObjectRef};
 use parking_lot::Mutex;
 use tokio::{
     sync::Notify,
@@ -37,27 +38,28 @@ fn backoff(kind: Damage) -> Backoff {
     }
 }
 
-/// The turn of an object on a draining member, earliest first. It follows from what its loss would cost.
+/// What is at stake for an object. The highest goes first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Priority {
-    /// It is never evicted, and exists nowhere else.
-    Kept,
-    /// It would be lost, and exists nowhere else.
-    OnlyCopy,
-    /// It would be lost, and is pinned.
-    Pinned,
-    /// It is one of those two, but the members that stay can serve it.
-    #[default]
-    Readable,
-    /// An origin or the backing store has it too.
-    Copy,
+pub(crate) struct Priority {
+    pub(crate) loss: Loss,
+    /// True if the members that stay cannot serve it.
+    pub(crate) would_be_lost: bool,
 }
 
-/// The sort key: whether the object awaits no flush, whether its evacuation has failed, its priority, the number of
-/// further losses tolerated, whether the object is cold, and the arrival order.
-type QueuePosition = (bool, bool, Priority, usize, bool, u64);
+/// The place of an object in a queue. The lowest goes first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct QueuePosition {
+    priority: Reverse<Priority>,
+    /// True if its evacuation has failed. A few such objects would otherwise occupy all workers. It must not come before
+    /// the priority: one locked key would put a promised value behind every page, and those would take its notice.
+    has_failed: bool,
+    /// The number of further chunk losses that it tolerates.
+    margin: usize,
+    is_cold: bool,
+    arrival: u64,
+}
 
-/// The objects that await repair or evacuation, most degraded first.
+/// The objects that await repair or evacuation.
 #[derive(Default)]
 pub(crate) struct RepairQueue {
     state: Mutex<QueueState>,
@@ -150,15 +152,13 @@ impl QueueState {
         let margin = object.chunks_left().saturating_sub(object.code().data());
         let missing = missing_bytes(object);
         let entry = self.entries.entry(address(object)).or_default();
-        let place = (
-            !object.is_journaled(),
-            // A few objects that keep failing would otherwise occupy all workers.
-            entry.failed[Damage::Draining as usize].count > 0 && kind == Damage::Draining,
-            entry.priority,
+        let place = QueuePosition {
+            priority: Reverse(entry.priority),
+            has_failed: kind == Damage::Draining && entry.failed[kind as usize].count > 0,
             margin,
-            !object.reference_bit().is_set(),
-            self.arrivals,
-        );
+            is_cold: !object.reference_bit().is_set(),
+            arrival: self.arrivals,
+        };
         self.bytes = self.bytes - entry.bytes + missing;
         entry.bytes = missing;
         entry.margin = margin;
@@ -228,22 +228,13 @@ impl QueueState {
 
 impl RepairQueue {
     /// Adds an object to a queue, or updates its position.
-    pub(crate) fn add(&self, object: &Arc<Object>, kind: Damage) {
-        if object.is_dead() {
-            return;
-        }
-        let queued = self.state.lock().add(object, kind);
-        self.wake_worker(queued);
-    }
-
-    /// Like [`Self::add`], for an object with a chunk on a draining member.
-    pub(crate) fn evacuate(&self, object: &Arc<Object>, priority: Priority) {
+    pub(crate) fn add(&self, object: &Arc<Object>, kind: Damage, priority: Priority) {
         if object.is_dead() {
             return;
         }
         let mut state = self.state.lock();
         state.entries.entry(address(object)).or_default().priority = priority;
-        let queued = state.add(object, Damage::Draining);
+        let queued = state.add(object, kind);
         drop(state);
         self.wake_worker(queued);
     }
@@ -294,7 +285,7 @@ impl RepairQueue {
         self.state.lock().bytes
     }
 
-    /// Waits for the most degraded object in a queue. The caller must then call `done` or `failed`.
+    /// Waits for the first object in a queue. The caller must then call `done` or `failed`.
     async fn next(&self, kind: Damage) -> Arc<Object> {
         loop {
             if let Some(object) = self.take(kind) {
@@ -391,7 +382,7 @@ mod tests {
         let queue = RepairQueue::default();
         let objects = [object(0), object(1)];
         for object in &objects {
-            queue.add(object, Damage::Draining);
+            queue.add(object, Damage::Draining, Priority::default());
         }
         assert_eq!((queue.len(), queue.intact(2), queue.intact(3)), (2, 1, 0));
     }
@@ -402,7 +393,7 @@ mod tests {
         let claim = queue.claim(&object).unwrap();
         assert_eq!((queue.len(), queue.intact(2)), (0, 0));
         assert!(queue.claim(&object).is_none());
-        queue.add(&object, Damage::Degraded);
+        queue.add(&object, Damage::Degraded, Priority::default());
         assert!(queue.take(Damage::Degraded).is_none());
         drop(claim);
         assert!(queue.claim(&object).is_none());
@@ -414,7 +405,9 @@ mod tests {
         let (queue, kind) = (RepairQueue::default(), Damage::Degraded);
         let objects = [object(1), object(2), object(2), object(1)];
         objects[2].reference_bit().set();
-        objects.iter().for_each(|object| queue.add(object, kind));
+        objects
+            .iter()
+            .for_each(|object| queue.add(object, kind, Priority::default()));
         let order = std::iter::from_fn(|| queue.take(kind));
         let order: Vec<_> = order.collect();
         for (taken, expected) in order.iter().zip([2, 1, 0, 3]) {
@@ -426,9 +419,9 @@ mod tests {
     #[test]
     fn object_has_one_worker_at_a_time() {
         let (queue, it) = (RepairQueue::default(), object(1));
-        queue.add(&it, Damage::Draining);
+        queue.add(&it, Damage::Draining, Priority::default());
         let taken = queue.take(Damage::Draining).unwrap();
-        queue.add(&it, Damage::Degraded);
+        queue.add(&it, Damage::Degraded, Priority::default());
         assert!(queue.take(Damage::Degraded).is_none());
         queue.done(&taken, Damage::Draining);
         assert!(queue.take(Damage::Degraded).is_some());
@@ -438,11 +431,25 @@ mod tests {
 
     #[test]
     fn evacuation_goes_by_what_a_loss_would_cost() {
-        use Priority::{Copy, Kept, OnlyCopy, Pinned, Readable};
         let queue = RepairQueue::default();
-        let objects = [Copy, Readable, Pinned, OnlyCopy, Kept].map(|priority| {
-            let object = fixture::object("key", 2048, (2, 2), None);
-            queue.evacuate(&object, priority);
+        let ascending = [
+            (Loss::Refetchable, true),
+            (Loss::Pinned, true),
+            (Loss::OnlyCopy, false),
+            (Loss::OnlyCopy, true),
+            (Loss::NeverEvicted, false),
+            (Loss::Unflushed, false),
+        ];
+        let objects = ascending.map(|(loss, would_be_lost)| {
+            let object = object(0);
+            queue.add(
+                &object,
+                Damage::Draining,
+                Priority {
+                    loss,
+                    would_be_lost,
+                },
+            );
             object
         });
         for object in objects.iter().rev() {
@@ -451,17 +458,26 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn failing_evacuation_lets_lower_priorities_pass() {
+    async fn failed_evacuation_goes_behind_its_rank_but_no_lower_one() {
         let queue = Arc::new(RepairQueue::default());
-        let [failing, other] = [Priority::Kept, Priority::Copy].map(|priority| {
-            let object = fixture::object("key", 2048, (2, 2), None);
-            queue.evacuate(&object, priority);
+        let losses = [Loss::NeverEvicted, Loss::NeverEvicted, Loss::Refetchable];
+        let [failing, equal, lower] = losses.map(|loss| {
+            let object = object(0);
+            let would_be_lost = true;
+            queue.add(
+                &object,
+                Damage::Draining,
+                Priority {
+                    loss,
+                    would_be_lost,
+                },
+            );
             object
         });
         queue.take(Damage::Draining).unwrap();
         queue.failed(&failing, Damage::Draining, &Error::NoWrite);
         time::sleep(Duration::from_secs(2)).await;
-        for object in [&other, &failing] {
+        for object in [&equal, &failing, &lower] {
             assert!(Arc::ptr_eq(&queue.take(Damage::Draining).unwrap(), object));
         }
     }
@@ -469,8 +485,8 @@ mod tests {
     #[test]
     fn draining_takes_priority_over_degraded() {
         let (queue, it) = (RepairQueue::default(), object(1));
-        queue.add(&it, Damage::Degraded);
-        queue.add(&it, Damage::Draining);
+        queue.add(&it, Damage::Degraded, Priority::default());
+        queue.add(&it, Damage::Draining, Priority::default());
         assert!(queue.take(Damage::Degraded).is_none());
         assert!(queue.take(Damage::Draining).is_some());
         queue.done(&it, Damage::Draining);
@@ -481,9 +497,9 @@ mod tests {
     fn missing_bytes_count_until_done_or_removed() {
         let (queue, kind) = (RepairQueue::default(), Damage::Degraded);
         let (one, two) = (object(1), object(2));
-        queue.add(&one, kind);
-        queue.add(&two, kind);
-        queue.add(&two, kind);
+        queue.add(&one, kind, Priority::default());
+        queue.add(&two, kind, Priority::default());
+        queue.add(&two, kind, Priority::default());
         let unit = ObjectRef(one.clone()).geometry().chunk_len(0);
         assert_eq!(queue.bytes(), 3 * unit);
         assert_eq!(queue.min_margin(), Some(0));
@@ -500,7 +516,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn failure_is_retried_after_backoff() {
         let (queue, it) = (Arc::new(RepairQueue::default()), object(1));
-        queue.add(&it, Damage::Degraded);
+        queue.add(&it, Damage::Degraded, Priority::default());
         let taken = queue.next(Damage::Degraded).await;
         let began = Instant::now();
         queue.failed(&taken, Damage::Degraded, &Error::NoWrite);
@@ -513,11 +529,11 @@ mod tests {
     async fn adding_again_does_not_shorten_backoff() {
         let (queue, it) = (Arc::new(RepairQueue::default()), object(1));
         for kind in [Damage::Degraded, Damage::Draining] {
-            queue.add(&it, kind);
+            queue.add(&it, kind, Priority::default());
             let taken = queue.next(kind).await;
-            queue.add(&it, kind);
+            queue.add(&it, kind, Priority::default());
             queue.failed(&taken, kind, &Error::NoWrite);
-            queue.add(&it, kind);
+            queue.add(&it, kind, Priority::default());
             assert!(queue.take(kind).is_none(), "{kind:?}");
             let began = Instant::now();
             queue.next(kind).await;
@@ -530,12 +546,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn losing_another_chunk_ends_backoff() {
         let (queue, it) = (Arc::new(RepairQueue::default()), object(1));
-        queue.add(&it, Damage::Degraded);
+        queue.add(&it, Damage::Degraded, Priority::default());
         for lost in [1, 2] {
             let taken = queue.next(Damage::Degraded).await;
             queue.failed(&taken, Damage::Degraded, &Error::NoWrite);
             assert!(it.lose(MemberId(lost)));
-            queue.add(&it, Damage::Degraded);
+            queue.add(&it, Damage::Degraded, Priority::default());
             assert!(queue.take(Damage::Degraded).is_some());
             queue.failed(&taken, Damage::Degraded, &Error::NoWrite);
         }
@@ -553,10 +569,10 @@ mod tests {
     async fn queues_back_off_independently() {
         let (queue, it) = (Arc::new(RepairQueue::default()), object(1));
         let began = Instant::now();
-        queue.add(&it, Damage::Draining);
+        queue.add(&it, Damage::Draining, Priority::default());
         for _ in 0..8 {
             let taken = queue.next(Damage::Draining).await;
-            queue.add(&it, Damage::Degraded);
+            queue.add(&it, Damage::Degraded, Priority::default());
             queue.failed(&taken, Damage::Draining, &Error::NoWrite);
             assert!(queue.take(Damage::Degraded).is_some());
             queue.done(&taken, Damage::Degraded);

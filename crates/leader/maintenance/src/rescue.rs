@@ -1,26 +1,19 @@
 //! Saves what it can of the objects on draining members that get no replacement.
 //!
-//! Such an object is re-encoded for the nodes that remain. That evicts others only if the object would be lost, and
-//! an ordinary drain first waits for most of its notice, because an autoscaler may add a host. An urgent member cannot
-//! wait: its chunks are dropped, unless they are irreplaceable.
+//! Such an object is re-encoded for the nodes that remain. An ordinary drain first waits for part of its notice, because
+//! an autoscaler may add a host. An urgent member cannot wait: its chunks are dropped, unless they are irreplaceable.
 
-use std::{
-    sync::{Arc, atomic::Ordering::Relaxed},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use infinicache_engine::{Error, Holders};
 use infinicache_host::{clock, fail_point};
-use infinicache_objects::{Object, ObjectRef, Worth};
+use infinicache_objects::{Loss, MayEvict, Object, ObjectRef};
 use infinicache_pool::Member;
 use infinicache_wire::NodeClass;
 use tokio::time;
 
-use crate::{
-    maintenance::{Maintenance, Rewrites},
-    repair::check_rewritten,
-};
+use crate::{cause::Cause, maintenance::Maintenance, refit, relocation::Moved};
 
 /// The time that members get to free the old chunks of rewritten objects.
 const FREEING: Duration = Duration::from_millis(20);
@@ -94,17 +87,11 @@ impl<'a> Rescue<'a> {
         let Err(error) = self.rewrite().await else {
             return Ok(object.stored_size());
         };
-        // A locked key or a slow node may let the next attempt succeed.
-        let may_retry = cache.nodes.list().has_ready() && !matches!(error, Error::OutOfMemory(_));
-        if self.is_irreplaceable()
-            || self.would_be_lost() && may_retry && !object.has_other_copy()
-            || !self.is_urgent
-            || fail_point("preempted_chunks_are_dropped")
-        {
+        if !self.must_drop_chunks(&error) {
             return Err(error);
         }
         // What an origin supplies again is evicted, so that it does not count as lost.
-        if self.would_be_lost() && object.has_other_copy() && cache.chunks.evict(object) {
+        if self.would_be_lost() && self.loss().has_other_copy() && cache.chunks.evict(object) {
             return Ok(0);
         }
         for (index, holder) in cache.holders(object).into_iter().enumerate() {
@@ -120,30 +107,38 @@ impl<'a> Rescue<'a> {
         Ok(0)
     }
 
+    /// Returns whether the urgent members should exit with their chunks, after the rewrite has failed with `error`.
+    fn must_drop_chunks(&self, error: &Error) -> bool {
+        // Any other member can run until its notice ends, and a replacement may still come.
+        if !self.is_urgent || fail_point("preempted_chunks_are_dropped") {
+            return false;
+        }
+        // The pod that waits for the member is less important than what was promised to stay.
+        if self.loss().is_irreplaceable() {
+            return false;
+        }
+        // A locked key or a slow node may let the next attempt succeed. Without room or without any node it cannot, and
+        // the member would run until it is killed.
+        let may_succeed =
+            self.cache.nodes.list().has_ready() && !matches!(error, Error::OutOfMemory(_));
+        let would_lose_value = self.would_be_lost() && !self.loss().has_other_copy();
+        !(would_lose_value && may_succeed)
+    }
+
     async fn rewrite(&self) -> Result<(), Error> {
-        let Self { cache, object, .. } = *self;
         self.ping_idle_members().await;
         let Err(error) = self.rewrite_in_free_space().await else {
             return Ok(());
         };
-        let is_pinned = cache.objects.retention().worth(object) == Worth::Kept;
-        let is_last_chance = self.is_urgent || self.is_overdue || fail_point("drains_evict_last");
-        let may_evict = if self.is_irreplaceable() {
-            self.would_be_lost() || self.is_urgent
-        } else {
-            self.would_be_lost() && is_last_chance && (is_pinned || !object.has_other_copy())
+        let cause = Cause::Rescue {
+            would_be_lost: self.would_be_lost(),
+            is_urgent: self.is_urgent,
+            is_overdue: self.is_overdue,
         };
-        if !may_evict {
+        if cause.may_evict(self.loss()) == MayEvict::Nothing {
             return Err(error);
         }
-        // Only memory accepts less than full parity.
-        let class = if self.nodes > cache.objects.settings().code.parity() {
-            self.class
-        } else {
-            NodeClass::Memory
-        };
-        let _running = cache.rewrites.running.read().await;
-        self.finish(cache.transfers.migrate(&cache.objects, object, class).await)
+        self.refit(cause).await
     }
 
     /// Waits briefly for the members that are only idle. Placement would do without them, and the narrower code
@@ -161,31 +156,27 @@ impl<'a> Rescue<'a> {
 
     /// Rewrites the object without evicting. It fails for lack of space only if no other rewrite has taken that.
     async fn rewrite_in_free_space(&self) -> Result<(), Error> {
-        let Self { cache, object, .. } = *self;
-        let Rewrites { running, completed } = &*cache.rewrites;
+        let rewrites = &self.cache.rewrites;
         loop {
-            let before = completed.load(Relaxed);
-            let guard = running.read().await;
-            let transfers = &cache.transfers;
-            let rewriting = transfers.reencode_in_free_space(&cache.objects, object, self.class);
-            let result = self.finish(rewriting.await);
-            drop(guard);
+            let before = rewrites.completed();
+            let result = self.refit(Cause::Improvement).await;
             // Less important objects must not take the notice of an irreplaceable one.
-            let may_wait = !self.is_irreplaceable() && !fail_point("rewrites_take_turns");
+            let may_wait = !self.loss().is_irreplaceable() && !fail_point("rewrites_take_turns");
             if !may_wait || !matches!(result, Err(Error::OutOfMemory(_))) {
                 return result;
             }
-            drop(running.write().await);
-            if completed.load(Relaxed) == before {
+            rewrites.until_running_ones_end().await;
+            if rewrites.completed() == before {
                 return result;
             }
             time::sleep(FREEING).await;
         }
     }
 
-    fn finish(&self, is_rewritten: Result<bool, Error>) -> Result<(), Error> {
-        if check_rewritten(self.cache, self.object, is_rewritten?)? {
-            self.cache.rewrites.completed.fetch_add(1, Relaxed);
+    async fn refit(&self, cause: Cause) -> Result<(), Error> {
+        let running = self.cache.rewrites.begin();
+        if refit::run(self.cache, self.object, cause).await? == Moved::Rewritten {
+            running.complete();
         }
         Ok(())
     }
@@ -194,7 +185,11 @@ impl<'a> Rescue<'a> {
         self.cache.would_be_lost(self.object)
     }
 
-    fn is_irreplaceable(&self) -> bool {
-        self.cache.is_irreplaceable(self.object) && !fail_point("irreplaceable_chunks_stay")
+    fn loss(&self) -> Loss {
+        let loss = self.cache.objects.loss(self.object);
+        if loss.is_irreplaceable() && fail_point("irreplaceable_chunks_stay") {
+            return Loss::OnlyCopy;
+        }
+        loss
     }
 }

@@ -5,7 +5,6 @@
 
 use std::{
     collections::BTreeMap,
-    slice,
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -19,7 +18,11 @@ use tokio::time;
 use tracing::debug;
 
 use crate::{
-    evacuation::move_chunk, maintenance::Maintenance, rate_limiter::RateLimiter, repair::reencode,
+    cause::Cause,
+    maintenance::Maintenance,
+    rate_limiter::RateLimiter,
+    refit,
+    relocation::{Destination, Moved},
     scan::Scan,
 };
 
@@ -143,13 +146,13 @@ async fn improve_one(
         .placement
         .full_code(object.object_key(), Some(object.stored_size()));
     let would_survive = AwakeHosts::of(&cache.nodes, class).code(full).is_some();
+    let destination = Destination::Class(class);
     if would_survive
         && cache
-            .transfers
-            .reencode_in_free_space(&cache.objects, object, class)
+            .relocate(object, destination, Cause::Improvement)
             .await?
+            == Moved::Rewritten
     {
-        cache.metrics.reencoded();
         return Ok(object.footprint(0) * object.code().data() as u64);
     }
     Ok(0)
@@ -198,11 +201,15 @@ pub(crate) async fn move_crowded_chunk(
             .members()
             .filter(is_suitable)
             .max_by_key(|it| it.memory.free())
-        && cache.chunks.reserve_free(slice::from_ref(target), bytes)
     {
-        let moved = move_chunk(cache, object, index, &holders[index], target.clone()).await?;
-        if moved.is_some() {
-            cache.metrics.rebalanced(bytes);
+        let targets = [(index, target.clone())];
+        let moving = cache.relocate(object, Destination::Members(&targets), Cause::Improvement);
+        match moving.await {
+            // The caller may rewrite the object instead.
+            Err(Error::OutOfMemory(_)) => return Ok(0),
+            Err(error) => return Err(error),
+            Ok(Moved::Gone) => {}
+            Ok(_) => cache.metrics.rebalanced(bytes),
         }
         return Ok(bytes);
     }
@@ -234,7 +241,7 @@ impl Maintenance {
         if move_crowded_chunk(self, class, &object).await? > 0 {
             return Ok(true);
         }
-        reencode(self, &object).await?;
+        refit::run(self, &object, Cause::Repair).await?;
         // The nodes that were woken for it may have started on the same host.
         let copy = self.objects.stored(object.key());
         Ok(copy.is_none_or(|copy| self.chunks.host_losses(&copy) != Some(0)))

@@ -22,6 +22,7 @@ use infinicache_pool::Member;
 use parking_lot::Mutex;
 
 use crate::{
+    loss::MayEvict,
     metadata::catalog::{
         Catalog,
         ring::recency::Order,
@@ -80,8 +81,8 @@ pub(crate) struct InsufficientCapacity {
     /// Bytes of the key's previous value, which must stay until the write commits.
     pub(crate) previous: u64,
     pub(crate) outlook: Outlook,
-    /// True if the bytes that cannot be stored have another copy.
-    pub(crate) is_harmless: bool,
+    /// What could have been evicted for the bytes that cannot be stored.
+    pub(crate) may_evict: MayEvict,
 }
 
 /// The prospect that space will become available.
@@ -108,7 +109,7 @@ impl InsufficientCapacity {
             capacity: member.memory.capacity(),
             retired: member.memory.retired(),
             previous: 0,
-            is_harmless: false,
+            may_evict: MayEvict::AnyValue,
             outlook,
             member,
         }

@@ -6,11 +6,12 @@
 //!
 //! Requests use [`Objects`], which carries their key locks and lends the [`Catalog`], the open [`Writes`] and the
 //! [`ReadLeases`]. Each feature keeps those of the [`ObjectParts`] that it needs: [`Placement`], [`ChunkRepair`],
-//! [`Tiering`], [`OriginObjects`], [`Room`], [`Limits`] and [`Takeover`].
+//! [`BackupRecords`], [`OriginObjects`], [`Room`], [`Limits`] and [`Takeover`].
 //!
 //! In reading order:
 //!
 //! - `object`: one object, and the lists and records that it refers to;
+//! - `loss`: what its loss would cost, and what may be evicted for it;
 //! - `metadata`: the catalog, key locks, tombstones, leases and quotas; `policies`: settings by key prefix;
 //! - `objects`: the operations; `owner`: the interface to features;
 //! - `capacity`: space accounting, backpressure and the size of the pool;
@@ -25,6 +26,7 @@ mod capacity;
 pub mod fixture;
 mod gc_queue;
 mod hosts;
+mod loss;
 mod metadata;
 mod metrics;
 mod object;
@@ -48,7 +50,7 @@ pub use crate::{
         Share,
         backup_requests::{BackupClaim, BackupRequests},
         growth::Growth,
-        open_writes::{PartWrite, ReserveMode},
+        open_writes::{Migration, PartWrite, ReserveMode},
         pressure::Pressures,
         promotions::Promotions,
         sizing::{WAKE_PERCENT, chunk_fits, within},
@@ -59,10 +61,11 @@ pub use crate::{
         protection::{Protection, working_holders},
         tolerance::Tolerance,
     },
+    loss::{Loss, MayEvict},
     metadata::{
         catalog::{
             Catalog,
-            retention::{Pinned, Retention, Worth},
+            retention::{Pinned, Retention},
             ring::recency::Scope,
             tally::{KeyCount, Tally},
         },
@@ -80,19 +83,19 @@ pub use crate::{
     },
     objects::{
         Closed, ObjectParts, ObjectSettings, Objects,
+        backup_records::BackupRecords,
         chunk_repair::ChunkRepair,
         housekeeping::Damage,
         kept::Room,
         limits::{Limits, TenantUsage},
         object_reader::ObjectReader,
-        open::{Migration, Writes},
+        open::Writes,
         origin_objects::OriginObjects,
         placement::{Placement, Survive},
         reconcile::fetch_inventory_page,
         recovered::Takeover,
         stored_extents::StoredExtent,
         tickets::TicketPlan,
-        tiering::Tiering,
         value_reader::ValueReader,
         writing::belongs_to_origin,
     },

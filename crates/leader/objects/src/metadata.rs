@@ -48,6 +48,7 @@ use self::{
 };
 use crate::{
     capacity::promotions::Promotions,
+    loss::Loss,
     object::{Extents, Object, ObjectRef},
     owner::Owners,
     policies::KeyPolicies,
@@ -121,6 +122,33 @@ impl Metadata {
     /// Derives the role of a stored key.
     pub(crate) fn classify<'a>(&self, key: &'a [u8]) -> ObjectKey<'a> {
         self.owners.classify(key)
+    }
+
+    /// Returns what the loss of `object` would cost.
+    pub(crate) fn loss(&self, object: &Object) -> Loss {
+        let retention = self.catalog.retention();
+        let with_backup = |object: &Object| match retention.base_loss(object) {
+            Loss::OnlyCopy if object.residence.is_backed_up() => Loss::BackedUp,
+            Loss::NeverEvicted if object.residence.is_backed_up() => Loss::Pinned,
+            loss => loss,
+        };
+        let own = with_backup(object);
+        // An extent takes along every value that lists it. One whose head is still being written has no backup.
+        let of_head = |head: &Option<Arc<Object>>| {
+            head.as_deref().map_or(own.max(Loss::OnlyCopy), with_backup)
+        };
+        let loss = match object.heads().iter().map(of_head).max() {
+            None => return own,
+            Some(of_heads) if object.is_copy() => of_heads.max(own),
+            Some(of_heads) => of_heads,
+        };
+        // The parts of a save are not in a backlog yet, but the save fails without them.
+        let is_for_backlog =
+            || object.is_journaled() && self.owners.promise(object.object_key()).is_some();
+        if !loss.has_other_copy() && is_for_backlog() {
+            return Loss::Unflushed;
+        }
+        loss
     }
 
     /// Returns how long an object's backup is overdue, or `None` if no backup is due.

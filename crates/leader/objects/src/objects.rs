@@ -29,12 +29,13 @@
 //!
 //! The [`ObjectParts`], for the features:
 //!
-//! - [`chunk_repair`]: repairs and moves chunks; [`tiering`]: records backups;
+//! - [`chunk_repair`]: repairs and moves chunks; [`backup_records`]: records backups;
 //! - [`origin_objects`], [`cached_ranges`]: the heads and the cached bytes of origins' objects;
 //! - [`limits`]: quotas; [`kept`], [`kept_room`]: capacity, and what is never evicted;
 //! - [`recovered`], [`recovered_internal`]: adopt the objects that a new leader finds.
 
 mod attributes;
+pub(crate) mod backup_records;
 mod cached_ranges;
 mod chunk_holders;
 pub(crate) mod chunk_repair;
@@ -77,7 +78,6 @@ mod small;
 mod status;
 pub(crate) mod stored_extents;
 pub(crate) mod tickets;
-pub(crate) mod tiering;
 pub(crate) mod value_reader;
 pub(crate) mod writing;
 
@@ -95,6 +95,7 @@ use infinicache_tiers::Log;
 use infinicache_wire::{Request, Version, control::ProxyStatus};
 
 use self::{
+    backup_records::BackupRecords,
     chunk_holders::ChunkHolders,
     chunk_repair::ChunkRepair,
     commit::Commits,
@@ -102,23 +103,23 @@ use self::{
     kept::Room,
     limits::Limits,
     metered_source::MeteredSource,
-    open::{Migration, Writes},
+    open::Writes,
     origin_objects::OriginObjects,
     placement::{Placement, PlacementPolicy},
     quorum_call::QuorumCaller,
     recovered::Takeover,
     reservation::Reservations,
-    tiering::Tiering,
 };
 use crate::{
     capacity::{
         backup_requests::BackupRequests,
         growth::{Growth, GrowthPolicy},
-        open_writes::OpenWrites,
+        open_writes::{Migration, OpenWrites},
         pressure::Pressures,
         sizing::Widths,
     },
     gc_queue::GcQueue,
+    loss::Loss,
     metadata::{
         Metadata, catalog::Catalog, key_changes::Change, key_leases::KeyLeases,
         key_locks::HeldKeys, read_leases::ReadLeases, tombstones::Tombstones,
@@ -176,8 +177,8 @@ pub struct ObjectParts {
     pub placement: Arc<Placement>,
     /// The repair and the moves of chunks, for maintenance.
     pub chunks: ChunkRepair,
-    /// Backups and demotion, for parking.
-    pub tiering: Tiering,
+    /// The backups of objects, for parking.
+    pub backup_records: BackupRecords,
     /// The objects of origins, for read-through.
     pub origins: OriginObjects,
     /// The capacity of the pool, for admission and pins.
@@ -211,12 +212,11 @@ impl ObjectParts {
                 holders: holders.clone(),
                 reservations: reservations.clone(),
             },
-            tiering: Tiering {
+            backup_records: BackupRecords {
                 metadata: metadata.clone(),
                 clock: nodes.clock().clone(),
                 deletes: writes.deletes.clone(),
                 open: writes.open.clone(),
-                reservations: reservations.clone(),
             },
             origins: OriginObjects {
                 metadata: metadata.clone(),
@@ -401,6 +401,11 @@ impl Objects {
     /// Returns the index of all objects.
     pub fn catalog(&self) -> &Catalog {
         &self.shared.metadata.catalog
+    }
+
+    /// Returns what the loss of `object` would cost.
+    pub fn loss(&self, object: &Object) -> Loss {
+        self.shared.metadata.loss(object)
     }
 
     /// Returns the open writes.

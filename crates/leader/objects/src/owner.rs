@@ -19,7 +19,8 @@ use crate::{
 /// A feature that stores objects of its own.
 ///
 /// The methods are called on the path of requests, and some under the lock that serializes reservations. They must
-/// neither wait nor call back into [`Objects`](crate::Objects). They are never called under the catalog's locks.
+/// neither wait nor call back into [`Objects`](crate::Objects). Only [`Self::promise`] is also called under
+/// the catalog's locks, so it must take no lock.
 pub trait ObjectOwner: Send + Sync {
     /// Returns the role of an internal key, if that is one of this owner's.
     fn role_of(&self, _key: &[u8]) -> Option<Role> {

@@ -172,7 +172,11 @@ async fn back_up(
         return Ok(None);
     };
     stall_point("record_backup").await;
-    cache.shared.tiering.record_backup(&object, backup).await?;
+    cache
+        .shared
+        .backup_records
+        .record_backup(&object, backup)
+        .await?;
     Ok(object.residence.backup())
 }
 

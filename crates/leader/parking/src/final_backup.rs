@@ -14,7 +14,7 @@ use tokio::time;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::{backup::Backups, parking::Parking, round::round};
+use crate::{backup::Backups, parking::Parking};
 
 /// How long a stopping leader keeps serving to learn whether its peers are stopping too.
 const PEER_NOTICE: Duration = Duration::from_millis(250);
@@ -43,7 +43,7 @@ impl Remaining {
     fn of(cache: &Parking) -> Self {
         let mut remaining = Self::default();
         cache.objects.catalog().for_each(|object| {
-            if cache.shared.tiering.awaits_backup(&object) {
+            if cache.shared.backup_records.awaits_backup(&object) {
                 let stamp = object.reference_bit().stamp();
                 remaining.objects.push((stamp, Arc::downgrade(&object)));
                 remaining.bytes += object.size();
@@ -169,9 +169,10 @@ impl FinalBackup {
                 let beginning = self
                     .backups
                     .begin_all(objects.into_iter().map(|(_, it)| it));
-                let _ = time::timeout(round(&self.cache.objects), beginning).await;
+                let _ =
+                    time::timeout(self.cache.objects.catalog().sweep_interval(), beginning).await;
             }
-            time::sleep(round(&self.cache.objects) / 20).await;
+            time::sleep(self.cache.objects.catalog().sweep_interval() / 20).await;
         }
     }
 

@@ -58,12 +58,15 @@ impl Parking {
 
 /// Puts the entries of the log in the catalog, and returns the pages among them.
 fn merge(cache: &Parking, log: &Arc<Log>, index: Index) -> Vec<(Bytes, u64)> {
-    cache.shared.tiering.begin_adopting_log(&index);
+    cache.shared.backup_records.begin_adopting_log(&index);
     let mut pages = Vec::new();
     for (key, entry) in index.entries {
         let size = entry.blob.size;
         let backup = Backup::recovered(log, entry.blob);
-        cache.shared.tiering.adopt_logged(&key, entry, backup);
+        cache
+            .shared
+            .backup_records
+            .adopt_logged(&key, entry, backup);
         if cache.objects.classify(&key).role == Role::Page {
             pages.push((key, size));
         }

@@ -1,4 +1,4 @@
-//! Metrics of node classes and the backing store.
+//! Metrics of the backing store.
 
 use std::sync::atomic::AtomicU64;
 
@@ -11,20 +11,19 @@ use prometheus_client::{
 
 type Level = Gauge<u64, AtomicU64>;
 
-/// The metrics of backups, restores and demotion.
+/// The metrics of backups and restores.
 #[derive(Debug, Default)]
-pub(crate) struct TieringMetrics {
+pub(crate) struct ParkingMetrics {
     pub(crate) requests: TierMetrics,
     pub(crate) backed_up: Level,
     pub(crate) backed_up_bytes: Level,
     pub(crate) backup_lag: Level,
     pub(crate) restored: Counter,
-    pub(crate) demotion_failures: Counter,
     pub(crate) store_failing: Level,
     pub(crate) store_full: Level,
 }
 
-impl TieringMetrics {
+impl ParkingMetrics {
     pub(crate) fn new(requests: TierMetrics) -> Self {
         Self {
             requests,
@@ -39,7 +38,6 @@ impl TieringMetrics {
             backed_up_bytes: "objects_backed_up" in Bytes, "Size of the values in the backing store";
             backup_lag: "backup_lag" in Seconds, "How long the oldest pending backup has been due";
             restored: "restored_objects", "Parked objects restored to the nodes";
-            demotion_failures: "demotion_failures", "Cold objects that no slower class could take";
             store_failing: "store_failing", "1 while requests to the backing store fail";
             store_full: "store_full", "1 while the backing store is out of space";
         }

@@ -2,17 +2,15 @@
 
 use std::{sync::Arc, time::Duration};
 
-use infinicache_objects::{
-    BackupRequests, KeyPolicies, ObjectParts, Objects, Placement, Pressures, Room, Tiering,
-};
+use infinicache_objects::{BackupRecords, BackupRequests, KeyPolicies, ObjectParts, Objects};
 use infinicache_pages::Pages;
 use infinicache_pool::Nodes;
 use infinicache_tiers::{StoreUsage, TierMetrics};
-use infinicache_transfers::{Pace, Rate, Transfers};
+use infinicache_transfers::{Pace, Rate};
 use infinicache_wire::cache_report::StoreReport;
 use prometheus_client::registry::Registry;
 
-use crate::{metrics::TieringMetrics, restores::Restores};
+use crate::{metrics::ParkingMetrics, restores::Restores};
 
 /// The cache as parking sees it. Clones share the same state.
 #[derive(Clone)]
@@ -22,21 +20,17 @@ pub struct Parking {
 }
 
 pub(crate) struct ParkingState {
-    pub(crate) tiering: Tiering,
-    pub(crate) placement: Arc<Placement>,
-    pub(crate) room: Arc<Room>,
+    pub(crate) backup_records: BackupRecords,
     pub(crate) nodes: Nodes,
-    pub(crate) transfers: Transfers,
     pub(crate) policies: Arc<KeyPolicies>,
-    pub(crate) pressures: Arc<Pressures>,
     pub(crate) backups: Arc<BackupRequests>,
     pub(crate) pace: Arc<Pace>,
     pub(crate) pages: Pages,
     pub(crate) restores: Restores,
-    pub(crate) metrics: TieringMetrics,
+    pub(crate) metrics: ParkingMetrics,
 }
 
-/// The limits and the timing of backups and demotion.
+/// The limits and the timing of backups.
 #[derive(Clone, Copy, Debug)]
 pub struct ParkingOptions {
     /// The idle time after which a value is kept only in the store.
@@ -45,10 +39,6 @@ pub struct ParkingOptions {
     pub store_limits: StoreUsage,
     /// The maximum rate of backups.
     pub store_rate: Rate,
-    /// The time without a read after which content moves from memory to disk.
-    pub demote_after: Duration,
-    /// How long a write waits for cold values to move to the next class.
-    pub demotion_wait: Duration,
     /// How long a write waits for the backups of the values that it displaces.
     pub backup_wait: Duration,
 }
@@ -58,25 +48,20 @@ impl Parking {
     pub fn new(
         objects: Objects,
         nodes: Nodes,
-        transfers: Transfers,
         parts: &ObjectParts,
         pace: Arc<Pace>,
         pages: Pages,
         requests: TierMetrics,
     ) -> Self {
         let shared = ParkingState {
-            tiering: parts.tiering.clone(),
-            placement: parts.placement.clone(),
-            room: parts.room.clone(),
+            backup_records: parts.backup_records.clone(),
             nodes,
-            transfers,
             policies: objects.settings().policies.clone(),
-            pressures: parts.pressures.clone(),
             backups: parts.backups.clone(),
             pace,
             pages,
             restores: Restores::default(),
-            metrics: TieringMetrics::new(requests),
+            metrics: ParkingMetrics::new(requests),
         };
         Self {
             objects,
@@ -95,7 +80,7 @@ impl Parking {
         })
     }
 
-    /// Adds the metrics of the store and of the classes to `registry`.
+    /// Adds the metrics of the store to `registry`.
     pub fn register_metrics(&self, registry: &mut Registry) {
         self.shared.metrics.register(registry);
     }

@@ -7,11 +7,11 @@ use std::{
 };
 
 use infinicache_host::{clock, task};
-use infinicache_objects::{Object, Worth};
+use infinicache_objects::Object;
 use infinicache_tiers::{Log, StoreUsage};
 use tracing::warn;
 
-use crate::{parking::Parking, round::round};
+use crate::parking::Parking;
 
 /// The minimum space that a file uses on a volume, in bytes.
 const BLOCK: u64 = 4096;
@@ -47,7 +47,7 @@ impl StoreLimits {
         let is_usable = |(listed, parked): &(Instant, ParkedValues)| {
             // Refresh a list that is too short sooner: more values may have been parked since.
             let divisor = if fits_without(parked.usage) { 1 } else { 10 };
-            clock::now() < *listed + round(&cache.objects) / divisor
+            clock::now() < *listed + cache.objects.catalog().sweep_interval() / divisor
         };
         if !self.parked.as_ref().is_some_and(is_usable) {
             let all = cache.clone();
@@ -71,11 +71,11 @@ struct ParkedValues {
 
 impl ParkedValues {
     fn of(cache: &Parking) -> Self {
-        let (mut objects, retention) = (Vec::new(), cache.objects.retention());
+        let mut objects = Vec::new();
         cache.objects.catalog().for_each(|it| {
             if it.residence.is_parked()
                 && it.residence.backup().is_some()
-                && retention.worth(&it) != Worth::Kept
+                && !cache.objects.loss(&it).is_kept()
             {
                 objects.push((Arc::downgrade(&it), it.reference_bit().stamp(), it.size()));
             }
@@ -118,7 +118,7 @@ pub(crate) async fn unblock_log(cache: Parking, log: Arc<Log>) {
         let (parked, on_nodes): (Vec<_>, Vec<_>) = objects.partition(|it| it.residence.is_parked());
         let mut withdrawn = on_nodes
             .iter()
-            .filter(|it| cache.shared.tiering.withdraw_backup(it))
+            .filter(|it| cache.shared.backup_records.withdraw_backup(it))
             .count();
         // Free space only once per blockage. If that did not help, something else is taking the
         // space.
@@ -131,7 +131,7 @@ pub(crate) async fn unblock_log(cache: Parking, log: Arc<Log>) {
         } else {
             withdrawn += parked
                 .iter()
-                .filter(|it| cache.shared.tiering.withdraw_backup(it))
+                .filter(|it| cache.shared.backup_records.withdraw_backup(it))
                 .count();
         }
         if withdrawn > 0 {
@@ -162,7 +162,7 @@ fn free_reserve(cache: &Parking, log: &Log) -> usize {
         if missing == 0 {
             break;
         }
-        if cache.shared.tiering.withdraw_backup(&object) {
+        if cache.shared.backup_records.withdraw_backup(&object) {
             missing = missing.saturating_sub(object.size().max(BLOCK));
             count += 1;
         }

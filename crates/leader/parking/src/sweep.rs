@@ -53,7 +53,7 @@ impl<'a> ParkingSweep<'a> {
     /// Parks a value or a page, or notes that it needs a backup, if that is due.
     pub fn visit(&mut self, object: &Arc<Object>, idle: Duration) {
         let objects = &self.cache.objects;
-        let tiering = &self.cache.shared.tiering;
+        let records = &self.cache.shared.backup_records;
         let overdue = self.overdue(object, idle);
         let is_on_nodes = !object.residence.is_parked();
         if object.residence.is_backed_up() {
@@ -67,8 +67,8 @@ impl<'a> ParkingSweep<'a> {
             && objects.catalog().may_back_up(object)
             && object.size() <= self.options.store_limits.bytes
         {
-            let is_urgent = self.is_pool_deleted && tiering.awaits_backup(object);
-            let lag = overdue.max(tiering.backup_lag(object));
+            let is_urgent = self.is_pool_deleted && records.awaits_backup(object);
+            let lag = overdue.max(records.backup_lag(object));
             let Some(lag) = lag.or(is_urgent.then_some(Duration::ZERO)) else {
                 return;
             };

@@ -6,7 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use infinicache_objects::{Database, Object, OriginRecord, Retention, Worth};
+use infinicache_objects::{Database, Loss, Object, OriginRecord};
 
 use crate::{heads, read_through::ReadThrough};
 
@@ -25,7 +25,6 @@ pub struct UnreadSweep<'a> {
     options: UnreadLimits,
     /// The bytes on the nodes of each bucket and mirror.
     stored: Vec<u64>,
-    retention: Arc<Retention>,
     /// The objects on the nodes, if all are refetchable and have been unread long enough to hibernate.
     before_hibernation: Option<Vec<Weak<Object>>>,
     /// The unread responses and seals of mirrors. Processes serve their own copies of these, so
@@ -41,7 +40,6 @@ impl<'a> UnreadSweep<'a> {
             cache,
             options,
             stored: vec![0; cache.shared.collections.all().len()],
-            retention: cache.objects.retention(),
             before_hibernation: options.drop_pages_when_idle.map(|_| Vec::new()),
             mirror_metadata: Vec::new(),
             has_mirrored_pages: false,
@@ -76,13 +74,9 @@ impl<'a> UnreadSweep<'a> {
 
     fn drop_if_unread(&mut self, object: &Arc<Object>, key: &[u8], idle: Duration) -> bool {
         let is_mirrored = Database::of(key) == Database::MIRRORS;
-        let is_droppable = match self.retention.worth(object) {
-            Worth::Refetchable => {
-                !self.cache.shared.origins.may_be_pinned(object) && !object.is_listed()
-            }
-            Worth::Value => is_mirrored,
-            Worth::Kept => false,
-        };
+        let is_droppable = self.cache.objects.loss(object) == Loss::Refetchable
+            && !self.cache.shared.origins.may_be_pinned(object)
+            && !object.is_listed();
         let is_on_nodes = !object.residence.is_parked();
         if Some(idle) < self.options.drop_pages_when_idle || is_on_nodes && !is_droppable {
             self.before_hibernation = None;

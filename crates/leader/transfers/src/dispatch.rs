@@ -9,7 +9,6 @@ use std::{
 
 use infinicache_engine::Error;
 use infinicache_host::{boxed, clock, fail_point, watch};
-use infinicache_objects::{ObjectParts, Pressures};
 use infinicache_origin::Origin;
 use infinicache_pool::Nodes;
 use infinicache_wire::{
@@ -47,7 +46,6 @@ pub struct Transfers {
     state: Arc<Mutex<State>>,
     pub(crate) metrics: Arc<TransferMetrics>,
     nodes: Nodes,
-    pub(crate) pressures: Arc<Pressures>,
 }
 
 struct State {
@@ -101,7 +99,7 @@ impl Demand {
 
 impl Transfers {
     /// Creates the scheduler of a leader that has `buffer_bytes`. A fifth of them is always left to clients.
-    pub fn new(buffer_bytes: usize, nodes: Nodes, parts: &ObjectParts) -> Self {
+    pub fn new(buffer_bytes: usize, nodes: Nodes) -> Self {
         let state = State {
             schedule: Schedule::new(buffer_bytes / 5 * 4 / TASK_BYTES),
             workers: BTreeMap::new(),
@@ -112,7 +110,6 @@ impl Transfers {
             state: Arc::new(state.into()),
             metrics: Arc::default(),
             nodes,
-            pressures: parts.pressures.clone(),
         }
     }
 

@@ -7,14 +7,13 @@
 //!
 //! - `schedule`: decides who runs what, and when; `window`: adapts the concurrency to an origin;
 //! - `dispatch`: the permits, and the messages to and from workers; `delegation`: lets a worker fill a write;
-//! - `migration`: rewrites a value on other nodes; `part`: the body of a part, in any process;
+//! - `part`: the body of a part, in any process;
 //! - `pace`: the rates of background work; `metrics`.
 #![forbid(unsafe_code)]
 
 mod delegation;
 mod dispatch;
 mod metrics;
-mod migration;
 mod pace;
 mod part;
 mod schedule;

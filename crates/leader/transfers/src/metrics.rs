@@ -11,8 +11,6 @@ use prometheus_client::{
 pub(crate) struct TransferMetrics {
     bytes: Family<[(&'static str, &'static str); 1], Counter>,
     pub(crate) failures: Counter,
-    demoted: Counter,
-    promoted: Counter,
     pub(crate) workers: Gauge,
 }
 
@@ -24,19 +22,7 @@ impl TransferMetrics {
             bytes: "transfer" in Bytes, "Size of finished bulk transfers, by the process that ran them: leader or worker";
             failures: "transfer_failures", "Bulk transfers that a worker failed, and that the leader repeated";
             workers: "transfer_workers", "Proxies and fronts that take bulk transfers";
-            demoted: "demoted_objects", "Objects moved to a slower class of nodes";
-            promoted: "promoted_objects", "Objects moved to a faster class of nodes";
         }
-    }
-
-    /// Counts a value that moved to a slower class, or else to a faster one.
-    pub(crate) fn migrated(&self, is_demotion: bool) {
-        let moved = if is_demotion {
-            &self.demoted
-        } else {
-            &self.promoted
-        };
-        moved.inc();
     }
 
     pub(crate) fn count(&self, is_by_worker: bool, bytes: u64) {

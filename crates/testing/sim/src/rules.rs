@@ -343,6 +343,11 @@ pub const RULES: &[Rule] = &[
         "the hot cache serves only bytes of the write that the leader has just named",
     ),
     rule(
+        "idle_moves_keep_values",
+        Directed::RandomSettings,
+        "a move that nothing forces evicts only what has another copy",
+    ),
+    rule(
         "interrupted_group_is_no_loss",
         Directed::InterruptedGroup,
         "an entry that is missing from the last group of commits is not taken for a lost write",
@@ -681,6 +686,11 @@ pub const RULES: &[Rule] = &[
         "sleeping_nodes_are_not_woken",
         Directed::SleepingTakeover,
         "the successor of a leader without members waits for the witness instead of waking nodes",
+    ),
+    rule(
+        "small_values_displace_nothing",
+        Directed::RandomSettings,
+        "a small value takes only free space on disk",
     ),
     rule(
         "start_with_parity",

@@ -105,10 +105,16 @@ impl MemberMemory {
     /// Returns the number of bytes that can still be placed on it. This is 0 for a disk node that
     /// has reached its limit on chunks.
     pub fn free(&self) -> u64 {
-        match self.disk_node_memory {
-            Some(memory) if self.chunks() >= max_disk_chunks(memory, self.configured) => 0,
-            _ => self.planned().saturating_sub(self.used()),
+        if self.max_chunks().is_some_and(|max| self.chunks() >= max) {
+            return 0;
         }
+        self.planned().saturating_sub(self.used())
+    }
+
+    /// Returns the limit on its number of chunks, which only a disk node has.
+    pub fn max_chunks(&self) -> Option<u64> {
+        let memory = self.disk_node_memory?;
+        Some(max_disk_chunks(memory, self.configured))
     }
 
     /// Returns the memory provisioned for it, in bytes.

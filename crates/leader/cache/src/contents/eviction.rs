@@ -6,7 +6,7 @@
 use std::sync::{Arc, Weak};
 
 use infinicache_host::hash::IdMap;
-use infinicache_objects::{Database, Object, Retention, Worth};
+use infinicache_objects::{Database, Loss, Object};
 use infinicache_wire::Version;
 
 use super::selection::Selection;
@@ -23,7 +23,6 @@ pub(super) fn run(cache: &Cache, selection: &Selection) -> Pass {
     let mut eviction = Eviction {
         cache,
         selection,
-        retention: cache.objects.retention(),
         files: IdMap::default(),
         heads: Vec::new(),
         pass: Pass {
@@ -54,7 +53,6 @@ pub(super) fn run(cache: &Cache, selection: &Selection) -> Pass {
 struct Eviction<'a> {
     cache: &'a Cache,
     selection: &'a Selection,
-    retention: Arc<Retention>,
     /// Whether each mirrored file is selected, by the ID of its record.
     files: IdMap<Version, bool>,
     heads: Vec<Weak<Object>>,
@@ -66,7 +64,7 @@ impl Eviction<'_> {
         if !self.is_selected(object) {
             return;
         }
-        let is_refetchable = self.retention.worth(object) == Worth::Refetchable;
+        let is_refetchable = self.cache.objects.loss(object) == Loss::Refetchable;
         let is_freed = if object.origin_record().is_some() {
             self.heads
                 .extend(is_refetchable.then(|| Arc::downgrade(object)));

@@ -65,7 +65,7 @@ pub(super) fn of_value(cache: &Cache, object: &Object) -> Usage {
     Usage {
         objects: 1,
         bytes: object.size(),
-        only_copy_bytes: if object.residence.is_backed_up() {
+        only_copy_bytes: if cache.objects.loss(object).has_other_copy() {
             0
         } else {
             usage.cached_bytes

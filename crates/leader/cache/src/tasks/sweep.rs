@@ -7,7 +7,7 @@ use std::{
 
 use infinicache_host::{stall_point, task};
 use infinicache_objects::Object;
-use infinicache_parking::{Backups, ParkingSweep, round};
+use infinicache_parking::{Backups, ParkingSweep};
 use infinicache_read_through::{UnreadLimits, UnreadSweep};
 use tokio::time;
 use tracing::warn;
@@ -18,7 +18,7 @@ use crate::{cache::Cache, tier_options::TierOptions};
 pub(crate) async fn run(cache: Cache, options: Arc<TierOptions>, backups: Option<Arc<Backups>>) {
     let mut was_overcommitted = false;
     loop {
-        let end = time::Instant::now() + round(&cache.objects);
+        let end = time::Instant::now() + cache.objects.catalog().sweep_interval();
         if cache.objects.check_open().is_ok() {
             was_overcommitted = check_kept(&cache, was_overcommitted);
             stall_point("park").await;

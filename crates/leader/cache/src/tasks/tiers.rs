@@ -24,6 +24,8 @@ pub(super) fn start(
 ) -> TierShutdown {
     let catalog = cache.objects.catalog();
     catalog.change_retention(|it| it.recent = options.protect_recent);
+    let maintenance = &cache.features.maintenance;
+    maintenance.spawn_class_moves(tasks, options.classes());
     let backups = cache.features.parking.spawn(tasks, options.parking());
     cache.features.write_back.spawn_flusher(tasks);
     let final_backup = backups

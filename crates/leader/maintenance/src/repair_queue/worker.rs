@@ -33,7 +33,7 @@ impl Worker {
         }
     }
 
-    /// Waits for the most degraded object. The caller must then call `done` or `failed`.
+    /// Waits for the first object. The caller must then call `done` or `failed`.
     pub(crate) async fn next(&self) -> Arc<Object> {
         time::sleep_until(self.not_before).await;
         self.queue.next(self.kind).await
@@ -56,7 +56,7 @@ impl Worker {
 mod tests {
     use infinicache_objects::fixture;
 
-    use super::*;
+    use super::{super::Priority, *};
 
     const OBJECTS: usize = 1000;
 
@@ -65,7 +65,9 @@ mod tests {
         let object = |_| fixture::object("key", 2048, (2, 2), None);
         let objects: Vec<_> = (0..OBJECTS).map(object).collect();
         let kind = Damage::Draining;
-        objects.iter().for_each(|object| queue.add(object, kind));
+        objects
+            .iter()
+            .for_each(|object| queue.add(object, kind, Priority::default()));
         (queue, objects)
     }
 

@@ -31,6 +31,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::{growth::Admission, sizing::LARGE_BYTES};
 use crate::{
+    loss::MayEvict,
     metadata::{quotas::Incoming, uploads::UnfinishedUpload},
     object::{Content, Extent, Object, labels::label_length},
 };
@@ -50,6 +51,17 @@ pub enum ReserveMode {
     /// All of it, without evicting a recently used only copy. Its writer can go to an origin instead,
     /// but only before it has sent any bytes.
     Sparing,
+}
+
+/// The options of a write that rewrites an existing object.
+#[derive(Clone, Copy, Debug)]
+pub struct Migration {
+    /// The class of the nodes that get the new chunks.
+    pub class: NodeClass,
+    /// What may be evicted there.
+    pub may_evict: MayEvict,
+    /// True if the object must leave its members, so that those which are about to exit do not count as its parity.
+    pub is_forced: bool,
 }
 
 /// A part of a multipart upload, whose bytes a write stores as an extent.
@@ -72,10 +84,8 @@ pub struct OpenWrite {
     pub(crate) code: Code,
     /// The class of its members.
     pub(crate) class: NodeClass,
-    /// True if the value is already on other nodes, where it counts toward its quotas.
-    pub(crate) migrates: bool,
-    /// True if the value could stay in its slower class, so nothing is evicted for it.
-    pub(crate) promotes: bool,
+    /// Set if the value is already on other nodes, where it counts toward its quotas.
+    pub(crate) migration: Option<Migration>,
     /// True if it uses only free space, reserved in a single step.
     pub(crate) is_optional: bool,
     /// True if its commit may arrive before its units do.
@@ -180,8 +190,7 @@ impl OpenWrite {
             role,
             code,
             class,
-            migrates: false,
-            promotes: false,
+            migration: None,
             is_optional: false,
             may_overtake_units: false,
             size,

@@ -15,11 +15,16 @@ use parking_lot::Mutex;
 use tokio::{sync::Notify, time};
 use tracing::warn;
 
+use crate::loss::MayEvict;
+
 /// How long writes stop waiting after one has timed out.
 const STALLED_PAUSE: Duration = Duration::from_secs(30);
 
 /// A write waits at most this many times the limit, even if demotion makes progress.
 const MAX_WAITS: u32 = 10;
+
+/// How long demotion works on behalf of a write that has lacked space. A series of writes thus keeps its headroom.
+const DEMAND_LASTS: Duration = Duration::from_secs(1);
 
 /// How often a waiting write checks again.
 const POLL: Duration = Duration::from_millis(50);
@@ -45,6 +50,8 @@ struct PressureState {
     /// When demotion last freed space.
     progressed_at: Option<Instant>,
     wanted: u64,
+    /// When the last write lacked space, by what it may evict.
+    lacked_at: BTreeMap<MayEvict, Instant>,
 }
 
 impl Pressures {
@@ -71,16 +78,24 @@ impl Pressure {
         std::mem::take(&mut self.state.lock().wanted)
     }
 
+    /// Returns the most that the writes which have just lacked space may evict, if there are any.
+    pub fn demand(&self) -> Option<MayEvict> {
+        self.state.lock().demand(clock::now())
+    }
+
     /// Waits briefly for `bytes` on `member`, for a write that started waiting at `since`. Returns
-    /// `false` if it may not wait. If a write that `evicts` times out, later ones stop waiting too.
+    /// `false` if it may not wait. If a write that may evict values times out, later ones stop waiting too.
     pub(crate) async fn wait_for_space(
         &self,
         member: &Member,
         bytes: u64,
         since: Instant,
-        evicts: bool,
+        may_evict: MayEvict,
     ) -> bool {
-        let waits = self.state.lock().admit(bytes, since, clock::now(), evicts);
+        let waits = self
+            .state
+            .lock()
+            .admit(bytes, since, clock::now(), may_evict);
         if waits {
             self.waiting.notify_one();
             let _ = time::timeout(POLL, member.memory.freed()).await;
@@ -90,7 +105,17 @@ impl Pressure {
 }
 
 impl PressureState {
-    fn admit(&mut self, bytes: u64, since: Instant, now: Instant, evicts: bool) -> bool {
+    fn demand(&self, now: Instant) -> Option<MayEvict> {
+        let mut lacking = self.lacked_at.iter();
+        let recent = lacking.rfind(|(_, at)| now < **at + DEMAND_LASTS);
+        recent.map(|(may_evict, _)| *may_evict)
+    }
+
+    fn admit(&mut self, bytes: u64, since: Instant, now: Instant, may_evict: MayEvict) -> bool {
+        // Even if it does not wait. Otherwise demotion to full disks would never succeed again, and their content would
+        // outlive everything that is written later.
+        self.lacked_at.insert(may_evict, now);
+        let evicts = may_evict.includes_only_copies();
         if self.wait_limit.is_zero() || self.paused_until > Some(now) {
             return false;
         }
@@ -116,18 +141,34 @@ mod tests {
     fn timeout_pauses_waiting_for_all_writes() {
         let (mut state, start) = (PressureState::default(), Instant::now());
         assert!(
-            !state.admit(1, start, start, true),
+            !state.admit(1, start, start, MayEvict::AnyValue),
             "there is no next class"
         );
         state.wait_limit = Duration::from_secs(2);
         let at = |seconds| start + Duration::from_secs(seconds);
         assert!(
-            !state.admit(1, at(0), at(2), false),
-            "a promotion's timeout does not affect other writes"
+            !state.admit(1, at(0), at(2), MayEvict::ColderCopies),
+            "the timeout of an idle move does not affect other writes"
         );
         let waits = [(0, 1), (0, 2), (31, 31), (32, 32)]
-            .map(|(since, now)| state.admit(1, at(since), at(now), true));
+            .map(|(since, now)| state.admit(1, at(since), at(now), MayEvict::AnyValue));
         assert_eq!(waits, [true, false, false, true]);
+    }
+
+    #[test]
+    fn demand_is_that_of_the_strongest_recent_write() {
+        let (mut state, start) = (PressureState::default(), Instant::now());
+        let at = |millis| start + Duration::from_millis(millis);
+        state.admit(1, at(0), at(0), MayEvict::AnyValue);
+        state.admit(1, at(500), at(500), MayEvict::CopiesAndIdleValues);
+        assert_eq!(
+            [900, 1_200, 1_500].map(|millis| state.demand(at(millis))),
+            [
+                Some(MayEvict::AnyValue),
+                Some(MayEvict::CopiesAndIdleValues),
+                None
+            ]
+        );
     }
 
     #[test]
@@ -137,7 +178,7 @@ mod tests {
         let waits = [5, 19, 20].map(|seconds| {
             let now = start + Duration::from_secs(seconds);
             state.progressed_at = Some(now);
-            state.admit(1, start, now, true)
+            state.admit(1, start, now, MayEvict::AnyValue)
         });
         assert_eq!(waits, [true, true, false]);
     }

@@ -26,6 +26,7 @@ pub(crate) mod victims;
 use std::{
     hash::BuildHasher,
     sync::{Arc, Weak},
+    time::Duration,
 };
 
 use dashmap::Entry;
@@ -54,6 +55,9 @@ use super::{
     removals::Removals,
 };
 use crate::object::{ByKey, Object};
+
+/// The number of objects that a background task visits in a second.
+const SWEPT_PER_SECOND: usize = 50_000;
 
 /// The index of all objects in the cache. Features visit, count and reorder them here, but cannot insert or remove any.
 #[derive(Debug)]
@@ -402,6 +406,16 @@ impl Catalog {
         self.ring.lock().kept
     }
 
+    /// Returns how often pinned bytes have left the nodes.
+    pub(crate) fn pinned_removals(&self) -> u64 {
+        self.ring.lock().pinned_removals
+    }
+
+    /// Returns the number of chunks that small values have in the classes of `level`.
+    pub(crate) fn small_chunks(&self, level: u8) -> u64 {
+        self.ring.lock().small_chunks[usize::from(level)]
+    }
+
     /// Returns the size of the largest chunk of an object that is never evicted.
     pub(crate) fn largest_kept_chunk(&self) -> u64 {
         self.ring.lock().kept_chunks.largest()
@@ -424,6 +438,11 @@ impl Catalog {
             .into_iter()
             .filter(|object| can_remove(object) && self.remove(object, Change::Expired))
             .collect()
+    }
+
+    /// Returns the interval at which a background task should visit all objects.
+    pub fn sweep_interval(&self) -> Duration {
+        Duration::from_secs(1 + (self.count() / SWEPT_PER_SECOND) as u64)
     }
 
     /// Returns the number of objects.

@@ -173,15 +173,8 @@ impl Object {
         !self.is_internal() && self.origin_record().is_none()
     }
 
-    /// Returns whether the bytes can be fetched again, from a source or from the backing store.
-    pub fn has_other_copy(&self) -> bool {
-        self.has_origin_bytes() && !self.is_listed()
-            || self.origin_record().is_some()
-            || self.residence.is_backed_up()
-    }
-
     /// Returns its place in the eviction order. An extent is used whenever one of its values is.
-    pub(crate) fn last_use(&self) -> u64 {
+    pub fn last_use(&self) -> u64 {
         if self.is_copy() {
             return self.reference_bit.stamp();
         }
@@ -204,7 +197,7 @@ impl Object {
     }
 
     /// Returns whether this is in a journal, or is an extent that one lists or is about to list.
-    pub fn is_journaled(&self) -> bool {
+    pub(crate) fn is_journaled(&self) -> bool {
         let is_entry = |head: &Option<Arc<Self>>| match head {
             Some(head) => head.role != Role::Value,
             // The head is still being written.

@@ -10,6 +10,7 @@ use super::{chunk_holders::ChunkHolders, reservation::Reservations};
 use crate::{
     capacity::Share,
     hosts::tolerance::Tolerance,
+    loss::MayEvict,
     object::{ChunkReclaimer, Object},
 };
 
@@ -32,15 +33,26 @@ impl ChunkRepair {
         self.holders.host_losses(object)
     }
 
-    /// Reserves `bytes` on each member if all have that much free. Returns whether it did.
-    pub fn reserve_free(&self, members: &[Arc<Member>], bytes: u64) -> bool {
-        self.reservations.planner.reserve_unused(members, bytes)
-    }
-
-    /// Reserves space for chunks of an existing object, evicting others if necessary.
+    /// Reserves space for chunks of an existing object, and evicts what `may_evict` allows if that is necessary.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::OutOfMemory`] if that is too little. Nothing is reserved in that case.
     #[boxed]
-    pub async fn reserve_for_object(&self, object: &Object, shares: &[Share]) -> Result<(), Error> {
-        self.reservations.reserve_for_object(object, shares).await
+    pub async fn reserve_for_object(
+        &self,
+        object: &Object,
+        shares: &[Share],
+        may_evict: MayEvict,
+    ) -> Result<(), Error> {
+        if may_evict == MayEvict::Nothing {
+            let reserved = self.reservations.planner.reserve_leaving(shares, |_| 0);
+            return reserved.map_err(|_| Error::OutOfMemory("no free space for a chunk".into()));
+        }
+        let reserving = self
+            .reservations
+            .reserve_for_object(object, shares, may_evict);
+        reserving.await
     }
 
     /// Registers a chunk that was sent to `target`, or frees it if it is incomplete or no longer

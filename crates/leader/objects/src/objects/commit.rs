@@ -183,7 +183,7 @@ impl Commits {
         let version = current.as_ref().map(|ObjectRef(object)| object.version());
         let version_matches = options.replaces.is_none() || options.replaces == version;
         // Substitutes may have changed the members since the rewrite was opened.
-        let breaks_promise = write.migrates
+        let breaks_promise = write.migration.is_some()
             && current.as_ref().is_some_and(|ObjectRef(object)| {
                 let members = write.state().members.clone();
                 self.writes

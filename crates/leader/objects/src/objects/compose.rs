@@ -213,7 +213,7 @@ impl Composer<'_> {
             (
                 code,
                 placement.classes_for(key.bytes),
-                retention.worth_of_key(key),
+                retention.loss_of_key(key),
             )
         };
         // The extents of an origin's object are evicted first, so only its own bucket may list them.

@@ -1,31 +1,27 @@
-//! Decides whether an object may be evicted for a write, and evicts it.
+//! Decides whether an object may be evicted for a write or a move, and evicts it.
 
 use std::sync::Arc;
 
 use infinicache_host::fail_point;
-use infinicache_keys::{database::Database, role::Role};
+use infinicache_keys::role::Role;
 use tracing::debug;
 
 use super::delete::Deletes;
 use crate::{
     capacity::backup_requests::{BackupRequests, awaits_backup},
+    loss::MayEvict,
     metadata::{
         Metadata,
-        catalog::{
-            retention::{Retention, Worth},
-            ring::recency::Order,
-            victims::EvictionClass,
-        },
+        catalog::{retention::Retention, ring::recency::Order, victims::EvictionClass},
         uploads::UnfinishedUpload,
     },
     object::{Extent, Object},
 };
 
-/// How many recently used values a write that can be repeated passes over, in search of those with
-/// a backup.
-const MAX_RECENT: usize = 1_024;
+/// How many values that it may not evict a write or a move passes over, in search of those with a backup.
+const MAX_PASSED: usize = 1_024;
 
-/// The write for which objects are evicted.
+/// The write or move for which objects are evicted.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Evictor<'a> {
     /// Its stored key.
@@ -36,26 +32,40 @@ pub(super) struct Evictor<'a> {
     pub(super) upload: Option<&'a UnfinishedUpload>,
     /// The bytes of values that the pool or quota holds. Only needed with `upload`.
     pub(super) capacity: u64,
-    /// True if its bytes have another copy.
-    pub(super) has_other_copy: bool,
+    pub(super) may_evict: MayEvict,
+    /// The place of the moved object in the order of eviction. Only needed with [`MayEvict::ColderCopies`].
+    pub(super) last_use: u64,
 }
 
 impl<'a> Evictor<'a> {
     pub(super) fn of(key: &'a [u8]) -> Self {
         Self {
             key: Some(key),
-
             ..Self::default()
         }
     }
 
-    pub(super) fn order(&self) -> Order {
-        let max_recent = if self.has_other_copy {
-            MAX_RECENT
-        } else {
-            usize::MAX
-        };
-        Order::Evict { max_recent }
+    /// Returns the order in which it visits the candidates. That only saves time: each victim is checked by itself.
+    pub(super) fn order(&self, metadata: &Metadata) -> Order {
+        match self.may_evict {
+            MayEvict::Nothing => Order::Colder {
+                before: 0,
+                max_values: 0,
+            },
+            MayEvict::ColderCopies => Order::Colder {
+                before: self.last_use,
+                // Without a backing store, no value has another copy.
+                max_values: if metadata.log.is_some() || fail_point("idle_moves_keep_values") {
+                    MAX_PASSED
+                } else {
+                    0
+                },
+            },
+            MayEvict::CopiesAndIdleValues => Order::Evict {
+                max_recent: MAX_PASSED,
+            },
+            MayEvict::AnyValue => Order::default(),
+        }
     }
 }
 
@@ -79,9 +89,7 @@ impl Eviction<'_> {
     /// Returns whether and when `object` may move to a slower class.
     pub(super) fn class_for_demotion(&self, object: &Arc<Object>) -> EvictionClass {
         match self.class_for_space(object, Evictor::default()) {
-            EvictionClass::Never
-                if self.retention.worth(object) == Worth::Kept && object.extents().is_none() =>
-            {
+            EvictionClass::Never if self.is_kept(object) && object.extents().is_none() => {
                 if object.would_free(0) {
                     EvictionClass::Now
                 } else {
@@ -103,7 +111,22 @@ impl Eviction<'_> {
 
     /// Returns whether and when `object` may be evicted, together with the values that list it.
     pub(super) fn class_with_lists(&self, object: &Arc<Object>, by: Evictor<'_>) -> EvictionClass {
-        self.with_lists(self.class_of(object, by), object, by)
+        let class = self.with_lists(self.class_of(object, by), object, by);
+        if by.may_evict.includes_only_copies() {
+            return class;
+        }
+        // Nothing forces such a move, so it neither ends a read nor waits for one. If it evicted what is warmer, two
+        // objects could push each other out in turn.
+        let is_colder_copy = by.may_evict == MayEvict::ColderCopies
+            && class <= EvictionClass::IfNeeded
+            && object.last_use() < by.last_use
+            && (self.metadata.loss(object).has_other_copy()
+                || fail_point("idle_moves_keep_values"));
+        if is_colder_copy {
+            class
+        } else {
+            EvictionClass::Never
+        }
     }
 
     /// Returns whether `object` may be evicted, although the caller's reference keeps its memory in use.
@@ -161,8 +184,9 @@ impl Eviction<'_> {
     /// Returns the class of `object` if it must stay, whether or not it is being read.
     fn refusal(&self, object: &Object, by: Evictor<'_>) -> Option<EvictionClass> {
         let is_needed = Some(object.key()) == by.key && !by.blind;
-        let spares_only_copies =
-            by.has_other_copy || by.upload.is_some_and(|it| !it.may_displace(by.capacity));
+        // An upload may never be completed, so it displaces only a share of the values that are in use.
+        let spares_only_copies = by.may_evict == MayEvict::CopiesAndIdleValues
+            || by.upload.is_some_and(|it| !it.may_displace(by.capacity));
         // Only this head tells the next leader what the extents are. It goes after the last of them.
         let lists_extents = object
             .origin_record()
@@ -173,7 +197,7 @@ impl Eviction<'_> {
                 && self.is_recent_only_copy(object)
                 && !self.can_await_backup(object)
             || object.residence.is_parked()
-            || self.retention.worth(object) == Worth::Kept
+            || self.is_kept(object)
             || self.is_uploading(object, by)
         {
             return Some(EvictionClass::Never);
@@ -183,12 +207,15 @@ impl Eviction<'_> {
         (must_wait || self.metadata.may_be_pinned(object)).then_some(EvictionClass::Later)
     }
 
+    /// Returns whether `object` itself is never evicted. The values that list an extent are checked by themselves.
+    fn is_kept(&self, object: &Object) -> bool {
+        self.retention.base_loss(object).is_kept()
+    }
+
     fn is_recent_only_copy(&self, object: &Object) -> bool {
         object.is_from_client()
-            && !object.residence.is_backed_up()
-            && Database::of(object.key()) != Database::MIRRORS
-            && self.retention.worth(object) != Worth::Refetchable
             && self.is_recent(object)
+            && !self.metadata.loss(object).has_other_copy()
     }
 
     fn is_recent(&self, object: &Object) -> bool {

@@ -9,7 +9,7 @@ use std::{
 use infinicache_erasure::Code;
 use infinicache_host::boxed;
 use infinicache_keys::database::Database;
-use infinicache_pool::Nodes;
+use infinicache_pool::{Member, Nodes};
 use infinicache_tiers::kept::{self, FREE_OVERHEAD_PERCENT, RoomAdvice, without_parity};
 use infinicache_wire::{
     NodeClass, Version,
@@ -19,7 +19,7 @@ use infinicache_wire::{
 
 use super::{chunk_holders::ChunkHolders, placement::Placement, reservation::Reservations};
 use crate::{
-    capacity::{growth::Growth, sizing::WAKE_PERCENT},
+    capacity::{growth::Growth, promotions::Promotions, sizing::WAKE_PERCENT},
     hosts::awake::AwakeHosts,
     metadata::{Metadata, catalog::retention::Pinned},
     object::{ChunkReclaimer, Object},
@@ -257,6 +257,26 @@ impl Room {
             chunk_bytes: usage.footprint,
             largest_chunk_bytes: catalog.largest_kept_chunk(),
         }
+    }
+
+    /// Returns the coldest objects that would free `bytes` on `member`, among those that can be demoted and that `is_wanted`.
+    pub fn coldest(
+        &self,
+        member: &Member,
+        bytes: u64,
+        is_wanted: impl Fn(&Object) -> bool,
+    ) -> Option<Vec<Arc<Object>>> {
+        self.reservations.coldest(member, bytes, is_wanted)
+    }
+
+    /// Returns the objects that are read so often that they should return to memory.
+    pub fn promotions(&self) -> &Promotions {
+        &self.metadata.promotions
+    }
+
+    /// Returns how often pinned bytes have left the nodes.
+    pub fn pinned_removals(&self) -> u64 {
+        self.metadata.catalog.pinned_removals()
     }
 
     /// Returns the time since a value was last evicted or parked for lack of space.

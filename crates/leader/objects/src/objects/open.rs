@@ -1,8 +1,10 @@
 //! Opens writes on their members, and aborts them.
 //!
-//! [`capacity`] reserves space as the bytes arrive, and [`substitute`] replaces a member that fails.
+//! [`capacity`] reserves space as the bytes arrive, and [`substitute`] replaces a member that fails. [`small_values`]
+//! keeps those from crowding the disks.
 
 mod capacity;
+mod small_values;
 mod substitute;
 
 use std::{sync::Arc, time::Instant};
@@ -28,22 +30,14 @@ use super::{
 use crate::{
     capacity::{
         growth::{Admission, Growth},
-        open_writes::{OpenWrite, OpenWriteState, OpenWrites, PartWrite, ReserveMode},
+        open_writes::{Migration, OpenWrite, OpenWriteState, OpenWrites, PartWrite, ReserveMode},
         sizing::LARGE_BYTES,
     },
     gc_queue::{GcQueue, GcTask},
+    loss::MayEvict,
     metrics::Metrics,
     object::Object,
 };
-
-/// The target of a write that rewrites an existing value.
-#[derive(Clone, Copy, Debug)]
-pub struct Migration {
-    /// The class of the nodes that get the new chunks.
-    pub class: NodeClass,
-    /// True if it should fail rather than evict other values.
-    pub is_optional: bool,
-}
 
 /// The open writes, which callers name by their IDs. Clones share the same state.
 #[derive(Clone)]
@@ -213,8 +207,9 @@ impl Writes {
         &self,
         key: Bytes,
         size: Option<u64>,
-        Migration { class, is_optional }: Migration,
+        migration: Migration,
     ) -> Result<Opened, Error> {
+        let class = migration.class;
         let object_key = self.deletes.metadata.classify(&key);
         let position = Position::of_page(&key).filter(|_| size >= Some(LARGE_BYTES));
         let in_turn = || self.placement.in_turn(object_key, size, class, position?);
@@ -228,7 +223,7 @@ impl Writes {
         // the members that are about to exit.
         let stays = |member: MemberId| {
             let member = self.deletes.quorum.members.get(member);
-            is_optional || member.is_some_and(|member| !member.is_draining())
+            !migration.is_forced || member.is_some_and(|member| !member.is_draining())
         };
         let margin = |object: &Arc<Object>| {
             let holders = object.members().into_iter().flatten();
@@ -250,8 +245,8 @@ impl Writes {
         }
         let id = self.open.next_id_for(&key);
         let mut write = OpenWrite::new(id, key.clone(), object_key.role, code, size, members);
-        write.migrates = true;
-        write.is_optional = is_optional;
+        write.migration = Some(migration);
+        write.is_optional = migration.may_evict == MayEvict::Nothing;
         let attributes = current.as_ref().and_then(|it| it.attributes().cloned());
         write.set_attributes(&mut write.state(), attributes);
         let head = current.as_ref().filter(|object| object.is_head());
@@ -259,13 +254,6 @@ impl Writes {
             &mut write.state(),
             head.and_then(|it| it.content().cloned()),
         );
-        let from = current.map(|it| it.residence.level());
-        write.promotes = from > Some(class.level())
-            && self
-                .placement
-                .classes()
-                .iter()
-                .any(|it| Some(it.level()) == from);
         self.open_write(write).await
     }
 
@@ -287,7 +275,10 @@ impl Writes {
     }
 
     /// Registers a write whose members are chosen, and makes its initial reservation.
-    pub(super) async fn open_write(&self, write: OpenWrite) -> Result<Opened, Error> {
+    pub(super) async fn open_write(&self, mut write: OpenWrite) -> Result<Opened, Error> {
+        if !write.class.is_memory() {
+            self.limit_small_value(&mut write)?;
+        }
         let (id, code, first) = (write.id, write.code, write.initial_bytes());
         let ids = write.state().members.iter().map(|it| it.id).collect();
         let write = Arc::new(write);

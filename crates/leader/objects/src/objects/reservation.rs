@@ -29,6 +29,7 @@ use crate::{
         open_writes::{OpenWrite, OpenWriteState, ReserveMode},
         pressure::Pressures,
     },
+    loss::{Loss, MayEvict},
     metadata::{
         Metadata,
         catalog::{
@@ -103,6 +104,34 @@ impl Reservations {
         last.map(|at| clock::now() - at)
     }
 
+    /// Returns the rank that the object of `write` will have.
+    pub(super) fn loss_of(&self, write: &OpenWrite) -> Loss {
+        let metadata = &self.metadata;
+        let rewritten = metadata
+            .catalog
+            .peek(&write.key)
+            .filter(|current| write.migration.is_some() || current.residence.is_being_restored());
+        // An internal object may be the only copy, even if its key is that of an origin's object.
+        let is_head = metadata.policies.has_origin(&write.key) && !write.role.is_internal();
+        let is_staged = write.part().is_some_and(|part| part.upload.is_staged());
+        match rewritten {
+            Some(object) => metadata.loss(&object),
+            None if is_head || is_staged => Loss::Refetchable,
+            None => metadata.catalog.retention().loss_of_key(write.object_key()),
+        }
+    }
+
+    /// Returns what may be evicted for `write`.
+    pub(super) fn may_evict(&self, write: &OpenWrite) -> MayEvict {
+        match write.migration {
+            Some(migration) => migration.may_evict,
+            None if write.reserve_mode == ReserveMode::Sparing => MayEvict::CopiesAndIdleValues,
+            // Otherwise nobody could remove a pin from a cache that is full of values.
+            None if write.role == Role::PinList => MayEvict::AnyValue,
+            None => MayEvict::for_write(self.loss_of(write)),
+        }
+    }
+
     /// Reserves each share, evicting if necessary.
     ///
     /// # Errors
@@ -144,9 +173,13 @@ impl Reservations {
             class => defer_unless_full(class, object, &full),
         };
         let catalog = &self.metadata.catalog;
-        let taken = self
-            .planner
-            .reserve(catalog, shares, by.order(), eviction_class, evict);
+        let taken = self.planner.reserve(
+            catalog,
+            shares,
+            by.order(&self.metadata),
+            eviction_class,
+            evict,
+        );
         if has_evicted {
             let mut last = self.last_eviction.lock();
             *last = Some(clock::now());
@@ -155,7 +188,7 @@ impl Reservations {
             self.back_up_coldest(Scope::Level(shares[0].member.class.level()));
         }
         taken.map_err(|mut insufficient| {
-            insufficient.is_harmless = by.has_other_copy;
+            insufficient.may_evict = by.may_evict;
             if is_backing_up {
                 insufficient.outlook = Outlook::BeingBackedUp;
             }
@@ -190,7 +223,7 @@ impl Reservations {
             .metadata
             .quotas
             .of(key)
-            .filter(|_| counts && !write.migrates)
+            .filter(|_| counts && write.migration.is_none())
         {
             quota.check_size(write.size.unwrap_or(bytes))?;
             let upload = write.upload(state);
@@ -204,8 +237,7 @@ impl Reservations {
             let by = Evictor {
                 upload: upload.as_deref(),
                 capacity: quota.max_bytes.unwrap_or(u64::MAX),
-                has_other_copy: write.role == Role::Page
-                    || write.reserve_mode == ReserveMode::Sparing,
+                may_evict: self.may_evict(write),
                 ..Evictor::of(key)
             };
             let replaced = write.part.as_ref().map_or(key, |it| &it.key);
@@ -280,7 +312,10 @@ impl Reservations {
                 .visit_coldest(Scope::Level(level), Order::default(), |object| {
                     let helps = object.stored_size() > 0
                         && excess.keys().any(|member| object.is_held_by(*member));
-                    if helps && object.has_other_copy() && eviction.may_evict_held(object) {
+                    if helps
+                        && self.metadata.loss(object).has_other_copy()
+                        && eviction.may_evict_held(object)
+                    {
                         victims.push(object.clone());
                         excess.retain(|member, bytes| {
                             *bytes = bytes.saturating_sub(object.bytes_on(*member));
@@ -322,7 +357,7 @@ impl Reservations {
         let (scope, mut victim) = (Scope::Prefix(prefix), None);
         self.metadata
             .catalog
-            .visit_coldest(scope, by.order(), |object| {
+            .visit_coldest(scope, by.order(&self.metadata), |object| {
                 let class = object
                     .counts_for_quotas()
                     .then(|| self.eviction().class_with_lists(object, by));
@@ -367,8 +402,13 @@ impl Reservations {
         members.filter(is_full).map(|it| it.id).collect()
     }
 
-    /// Returns the coldest values that would free `bytes` on `member` and can be demoted.
-    pub(crate) fn coldest(&self, member: &Member, bytes: u64) -> Option<Vec<Arc<Object>>> {
+    /// Returns the coldest objects that would free `bytes` on `member`, among those that can be demoted and that `is_wanted`.
+    pub(crate) fn coldest(
+        &self,
+        member: &Member,
+        bytes: u64,
+        is_wanted: impl Fn(&Object) -> bool,
+    ) -> Option<Vec<Arc<Object>>> {
         let short = Shortfall::new([(member.id, bytes)]);
         let wanted = Wanted {
             level: member.class.level(),
@@ -379,7 +419,7 @@ impl Reservations {
         };
         let full = self.full_members();
         let eviction_class = |object: &Arc<Object>| match object.key().len() {
-            ..=MAX_KEY_LEN_ON_DISK => {
+            ..=MAX_KEY_LEN_ON_DISK if is_wanted(object) => {
                 defer_unless_full(self.eviction().class_for_demotion(object), object, &full)
             }
             _ => EvictionClass::Never,
@@ -387,7 +427,7 @@ impl Reservations {
         self.metadata.catalog.victims(&wanted, eviction_class).ok()
     }
 
-    /// Reserves space for chunks of an existing object, evicting others if necessary.
+    /// Reserves space for chunks of an existing object, and evicts what `may_evict` allows if that is necessary.
     ///
     /// # Errors
     ///
@@ -396,9 +436,11 @@ impl Reservations {
         &self,
         object: &Object,
         shares: &[Share],
+        may_evict: MayEvict,
     ) -> Result<(), Error> {
         let by = Evictor {
-            has_other_copy: object.has_other_copy(),
+            may_evict,
+            last_use: object.last_use(),
             ..Evictor::of(object.key())
         };
         let attempt = || Ok(self.reserve_shares(shares, by, |_| ()));
@@ -449,6 +491,10 @@ impl Reservations {
                         member.memory.count_as_pinned();
                     }
                 }
+                // A move that nothing forces is tried again later, and must not end a read.
+                _ if !insufficient.may_evict.includes_only_copies() => {
+                    return Err(Error::OutOfMemory(insufficient.to_string()));
+                }
                 _ if self.metadata.read_leases.revoke_deleted() => {}
                 Outlook::Uncertain if !is_late => {
                     // Cancelling migrations does not help a write that only exceeds a quota.
@@ -461,7 +507,8 @@ impl Reservations {
                     backoff.sleep().await;
                 }
                 Outlook::Uncertain | Outlook::None => {
-                    if !insufficient.is_harmless {
+                    // Any other bytes have another copy, so their refusal is no news.
+                    if insufficient.may_evict == MayEvict::AnyValue {
                         info!(%insufficient, outlook = ?insufficient.outlook, "not enough space for a value");
                     }
                     return Err(Error::OutOfMemory(insufficient.to_string()));

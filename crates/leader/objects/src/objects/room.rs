@@ -3,9 +3,12 @@
 use infinicache_engine::Error;
 
 use super::{eviction::Evictor, open::Writes};
-use crate::capacity::{
-    InsufficientCapacity, Outlook, Share,
-    open_writes::{OpenWrite, OpenWriteState},
+use crate::{
+    capacity::{
+        InsufficientCapacity, Outlook, Share,
+        open_writes::{OpenWrite, OpenWriteState},
+    },
+    loss::MayEvict,
 };
 
 /// The bytes on a member that the heads of a few writes need.
@@ -27,7 +30,7 @@ impl Writes {
             total: HEADS_BYTES,
         }));
         let by = Evictor {
-            has_other_copy: true,
+            may_evict: MayEvict::CopiesAndIdleValues,
             ..Evictor::default()
         };
         shares.is_empty()
@@ -49,7 +52,9 @@ impl Writes {
         state: &mut OpenWriteState,
         shares: &[Share],
     ) -> Option<Result<(), InsufficientCapacity>> {
-        if write.migrates || !write.class.is_memory() || !self.growth.may_wait(state.waiting_since)
+        if write.migration.is_some()
+            || !write.class.is_memory()
+            || !self.growth.may_wait(state.waiting_since)
         {
             return None;
         }

@@ -11,9 +11,9 @@ use infinicache_host::{boxed, fail_point, stall_point};
 use infinicache_keys::database::Database;
 use infinicache_wire::{MemberId, control::Opened, hidden_database::PINS_KEY};
 
-use super::{Objects, open::Migration};
+use super::Objects;
 use crate::{
-    capacity::open_writes::{PartWrite, ReserveMode},
+    capacity::open_writes::{Migration, PartWrite, ReserveMode},
     object::{Object, ObjectRef},
 };
 

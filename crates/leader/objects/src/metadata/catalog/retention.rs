@@ -14,22 +14,10 @@ use infinicache_keys::{
     tenant::Prefix,
 };
 
-use crate::object::Object;
+use crate::{loss::Loss, object::Object};
 
 /// The default of `--protect-recent`.
 pub(crate) const PROTECT_RECENT: Duration = Duration::from_secs(600);
-
-/// What the eviction of an object costs.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Worth {
-    /// Another fetch from its source.
-    Refetchable,
-    /// The value, unless it has a backup.
-    #[default]
-    Value,
-    /// It is in a journal, is pinned or has `evict=never`, so it is not evicted.
-    Kept,
-}
 
 /// The settings that protect objects from eviction.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,56 +44,48 @@ impl Default for Retention {
     }
 }
 
-impl Worth {
-    /// Returns the worth of bytes that an origin has too.
-    fn of_copy(is_pinned: bool) -> Self {
-        if is_pinned {
-            Self::Kept
-        } else {
-            Self::Refetchable
-        }
+/// Returns the rank of bytes that an origin has too.
+fn loss_of_copy(is_pinned: bool) -> Loss {
+    if is_pinned {
+        Loss::Pinned
+    } else {
+        Loss::Refetchable
     }
 }
 
 impl Retention {
-    /// Returns what the eviction of `object` costs. This is where a reason to keep an object takes effect.
-    pub fn worth(&self, object: &Object) -> Worth {
+    /// Returns the rank of `object` if it had no backup and no value listed it. Unlike the whole rank, that changes only
+    /// when the catalog queues the object again. This is where a reason to keep an object takes effect.
+    pub(crate) fn base_loss(&self, object: &Object) -> Loss {
         if let Some(extent) = object.as_extent()
             && object.is_copy()
         {
             // Not by its own key, which is outdated after a rename.
             let mut owners = extent.owners().into_iter();
-            Worth::of_copy(owners.any(|owner| owner.may_pin() && self.is_pinned(&owner.key)))
+            loss_of_copy(owners.any(|owner| owner.may_pin() && self.is_pinned(&owner.key)))
         } else if object.origin_record().is_some() {
-            Worth::of_copy(self.is_pinned(object.key()))
+            loss_of_copy(self.is_pinned(object.key()))
         } else {
-            self.worth_of_key(object.object_key())
+            self.loss_of_key(object.object_key())
         }
     }
 
-    /// Returns whether `object` is in a journal or has `evict=never`, and exists nowhere else.
-    pub fn is_irreplaceable(&self, object: &Object) -> bool {
-        let is_of_pin =
-            object.role() == Role::PinList || Database::of(object.key()) == Database::MIRRORS;
-        self.worth(object) == Worth::Kept && !object.has_other_copy() && !is_of_pin
-    }
-
-    /// Returns the worth of an object with `key` that has bytes of its own.
-    pub(crate) fn worth_of_key(&self, key: ObjectKey<'_>) -> Worth {
+    /// Like [`Self::base_loss`], for an object with `key` that has bytes of its own.
+    pub(crate) fn loss_of_key(&self, key: ObjectKey<'_>) -> Loss {
         let has_prefix = |prefix: &Prefix| prefix.strip(Database::key(key.bytes)).is_some();
         let is_of_mirror = Database::of(key.bytes) == Database::MIRRORS;
         match key.role {
-            Role::Journal(_) if !fail_point("journal_is_kept") => Worth::Kept,
-            Role::PinList => Worth::Kept,
-            Role::Page => Worth::of_copy(self.is_pinned(key.bytes)),
-            Role::Staged => Worth::Refetchable,
-            _ if is_of_mirror && self.is_pinned(key.bytes) => Worth::Kept,
-            _ if !is_of_mirror && self.never.iter().any(has_prefix) => Worth::Kept,
-            _ => Worth::Value,
+            Role::Journal(_) if !fail_point("journal_is_kept") => Loss::Unflushed,
+            // The leader writes it again. With a higher rank, it would keep a preempted node from exiting.
+            Role::PinList => Loss::Pinned,
+            Role::Staged => Loss::Refetchable,
+            role if role == Role::Page || is_of_mirror => loss_of_copy(self.is_pinned(key.bytes)),
+            _ if self.never.iter().any(has_prefix) => Loss::NeverEvicted,
+            _ => Loss::OnlyCopy,
         }
     }
 
-    /// Returns whether every object has the same worth under `other`, so that no object has to be visited.
+    /// Returns whether every object has the same rank under `other`, so that no object has to be visited.
     pub(super) fn keeps_same_as(&self, other: &Self) -> bool {
         // Without `..`, so that a new reason cannot be forgotten here.
         let Self {

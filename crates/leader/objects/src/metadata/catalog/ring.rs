@@ -18,16 +18,19 @@ use infinicache_keys::{
 };
 use infinicache_wire::NodeClass;
 
-use self::recency::{ColdestFirst, LastUse, Order, Queues, Scope, Step};
+use self::recency::{ColdestFirst, LastUse, Order, Queue, Queues, Scope, Step};
 use super::{
     chunk_sizes::ChunkSizes,
     flushes::{Flush, Flushes},
     listing::{Listing, STEP},
     ordered::{OrderedKeys, SlotsByKey},
-    retention::{Retention, Worth},
+    retention::Retention,
     tally::Tally,
 };
-use crate::object::{Object, reference_bit::FIRST_ACCEPTED};
+use crate::{
+    loss::Loss,
+    object::{Object, reference_bit::FIRST_ACCEPTED},
+};
 
 /// The maximum number of objects that [`Ring::oldest_use`] adds up.
 const MAX_OLDEST: usize = 64;
@@ -38,9 +41,13 @@ pub(super) struct Ring {
     free: Vec<u32>,
     /// The stamp under which each slot's object is queued.
     queued: Vec<u64>,
-    /// The kind of queue that each slot's object is in.
-    worths: Vec<Worth>,
+    /// The rank under which each slot's object is queued.
+    losses: Vec<Loss>,
     levels: [Queues; NodeClass::LEVELS],
+    /// The number of chunks that small values have in the classes of each level.
+    pub(super) small_chunks: [u64; NodeClass::LEVELS],
+    /// How often pinned bytes have left the nodes.
+    pub(super) pinned_removals: u64,
     retention: Arc<Retention>,
     pub(super) kept: KeptUsage,
     pub(super) kept_chunks: ChunkSizes,
@@ -88,12 +95,21 @@ impl KeptUsage {
     }
 }
 
+/// Returns the number of chunks of `object` if it is a small value, and otherwise 0.
+fn small_chunks(object: &Object, loss: Loss) -> u64 {
+    if loss.is_small_value(object.size()) {
+        object.code().width() as u64
+    } else {
+        0
+    }
+}
+
 impl Ring {
     pub(super) fn insert(&mut self, object: &Arc<Object>) {
         let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(None);
             self.queued.push(0);
-            self.worths.push(Worth::default());
+            self.losses.push(Loss::default());
             u32::try_from(self.slots.len() - 1).expect("fewer than 2^32 objects")
         });
         self.slots[slot as usize] = Some(object.clone());
@@ -107,7 +123,15 @@ impl Ring {
             return;
         };
         self.ordered.remove(object, slot);
+        self.count_removal(object, slot);
         self.vacate(object, slot);
+    }
+
+    fn count_removal(&mut self, object: &Object, slot: u32) {
+        let was_pinned = self.losses[slot as usize] == Loss::Pinned
+            && object.has_origin_bytes()
+            && !object.residence.is_parked();
+        self.pinned_removals += u64::from(was_pinned);
     }
 
     fn vacate(&mut self, object: &Object, slot: u32) {
@@ -122,6 +146,9 @@ impl Ring {
             return self.remove(previous);
         };
         self.ordered.set(object, to);
+        if object.residence.is_parked() {
+            self.count_removal(previous, to);
+        }
         self.vacate(previous, to);
         self.unindex(object, from);
         self.free.pop();
@@ -226,14 +253,16 @@ impl Ring {
             return;
         };
         let position = (object.reference_bit().stamp(), slot);
-        let worth = self.retention.worth(object);
+        let loss = self.retention.base_loss(object);
+        let queue = Queue::of(loss);
         self.queued[slot as usize] = position.0;
-        self.worths[slot as usize] = worth;
+        self.losses[slot as usize] = loss;
         self.levels[usize::from(level)]
-            .of_mut(worth)
+            .of_mut(queue)
             .insert(position);
-        self.change_tenants(object, |it| _ = it.queues.of_mut(worth).insert(position));
-        if worth == Worth::Kept {
+        self.change_tenants(object, |it| _ = it.queues.of_mut(queue).insert(position));
+        self.small_chunks[usize::from(level)] += small_chunks(object, loss);
+        if loss.is_kept() {
             let usage = KeptUsage::of(object);
             self.kept.bytes += usage.bytes;
             self.kept.footprint += usage.footprint;
@@ -244,26 +273,31 @@ impl Ring {
 
     fn dequeue(&mut self, object: &Object, slot: u32) {
         let position = (self.queued[slot as usize], slot);
-        let worth = self.worths[slot as usize];
-        let level = &mut self.levels[usize::from(object.residence.level())];
-        if level.of_mut(worth).remove(&position) && worth == Worth::Kept {
+        let loss = self.losses[slot as usize];
+        let queue = Queue::of(loss);
+        let level = usize::from(object.residence.level());
+        let was_queued = self.levels[level].of_mut(queue).remove(&position);
+        if was_queued {
+            self.small_chunks[level] -= small_chunks(object, loss);
+        }
+        if was_queued && loss.is_kept() {
             let usage = KeptUsage::of(object);
             self.kept.bytes -= usage.bytes;
             self.kept.footprint -= usage.footprint;
             self.kept.pinned_bytes -= usage.pinned_bytes;
             self.kept_chunks.remove(object.footprint(0));
         }
-        self.change_tenants(object, |it| _ = it.queues.of_mut(worth).remove(&position));
+        self.change_tenants(object, |it| _ = it.queues.of_mut(queue).remove(&position));
     }
 
-    /// Replaces the retention settings, and `moves` the objects whose worth changes.
+    /// Replaces the retention settings, and `moves` the objects whose rank changes.
     pub(super) fn set_retention(&mut self, retention: Arc<Retention>, moves: bool) {
         self.retention = retention;
         if !moves {
             return;
         }
         for slot in 0..self.slots.len() {
-            let has_changed = |it: &&Arc<Object>| self.retention.worth(it) != self.worths[slot];
+            let has_changed = |it: &&Arc<Object>| self.retention.base_loss(it) != self.losses[slot];
             if let Some(object) = self.at(slot).filter(has_changed).cloned() {
                 self.dequeue(&object, slot as u32);
                 self.enqueue(&object, slot as u32);
@@ -283,10 +317,7 @@ impl Ring {
     /// page may displace, or `None` if there are fewer.
     pub(super) fn oldest_use(&mut self, scope: Scope<'_>, bytes: u64) -> Option<u64> {
         let rejected = loop {
-            let queues = self
-                .queues(scope)
-                .iter()
-                .map(|it| it.of(Worth::Refetchable));
+            let queues = self.queues(scope).iter().map(|it| it.of(Queue::Copies));
             let lasts = queues.filter_map(|it| it.range(..(FIRST_ACCEPTED, 0)).next_back());
             let Some(&(queued, slot)) = lasts.max() else {
                 break None;
@@ -345,7 +376,7 @@ impl Ring {
                     if tenant.slots.insert(slot) {
                         tenant.tally.add(object, is_visible);
                         if !object.residence.is_parked() {
-                            let queue = tenant.queues.of_mut(self.worths[slot as usize]);
+                            let queue = tenant.queues.of_mut(Queue::of(self.losses[slot as usize]));
                             queue.insert((self.queued[slot as usize], slot));
                         }
                     }

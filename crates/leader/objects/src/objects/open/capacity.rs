@@ -5,7 +5,6 @@ use std::sync::Arc;
 use infinicache_engine::Error;
 use infinicache_erasure::Code;
 use infinicache_host::{boxed, clock};
-use infinicache_keys::role::Role;
 use infinicache_pool::Member;
 use infinicache_wire::WriteId;
 use tracing::trace;
@@ -14,9 +13,8 @@ use super::Writes;
 use crate::{
     capacity::{
         InsufficientCapacity, Outlook, Share,
-        open_writes::{OpenWrite, OpenWriteState, ReserveMode},
+        open_writes::{OpenWrite, OpenWriteState},
     },
-    metadata::catalog::retention::Worth,
     object::Object,
     objects::eviction::Evictor,
 };
@@ -62,13 +60,11 @@ impl Writes {
                 )
             };
             let Some(full) = full else { break };
+            let may_evict = self.reservations.may_evict(&write);
             if !pressure
-                .wait_for_space(&full, needed, since, !write.promotes)
+                .wait_for_space(&full, needed, since, may_evict)
                 .await
             {
-                if write.promotes {
-                    return Err(Error::OutOfMemory("no free space for a promotion".into()));
-                }
                 break;
             }
         }
@@ -219,17 +215,22 @@ impl Writes {
             let code = self.placement.grown_code(full, write.class);
             raw / code.width() as u64 * code.data() as u64
         };
-        let by = Evictor {
+        let catalog = &self.deletes.metadata.catalog;
+        let mut by = Evictor {
             key: Some(&write.key),
             blind: write.blind,
             upload: upload.as_deref(),
             capacity: upload.as_ref().map_or(0, capacity),
-            has_other_copy: shares.iter().any(|it| it.member.memory.free() < it.total)
-                && (write.reserve_mode == ReserveMode::Sparing || self.has_other_copy(write)),
+            ..Evictor::default()
         };
-        let catalog = &self.deletes.metadata.catalog;
+        // Most writes find free space, and need not look up their rank. Another write may take that space first, so a move
+        // is always limited.
+        if write.migration.is_some() || shares.iter().any(|it| it.member.memory.free() < it.total) {
+            by.may_evict = self.reservations.may_evict(write);
+            by.last_use = catalog.peek(&write.key).map_or(0, |it| it.last_use());
+        }
         self.reservations.reserve_shares(shares, by, |victim| {
-            if write.migrates {
+            if write.migration.is_some() {
                 let (victim, moved) = (victim.key().escape_ascii(), write.key.escape_ascii());
                 trace!(event = "evicted_for_move", %victim, %moved, "evicted for a move");
             }
@@ -237,28 +238,6 @@ impl Writes {
             let is_gone = write.blind && victim.is_internal() && catalog.peek(&write.key).is_none();
             state.evicted_previous_value |= victim.key() == write.key || is_gone;
         })
-    }
-
-    /// Returns whether the bytes of `write` also exist at a source or in the backing store.
-    fn has_other_copy(&self, write: &OpenWrite) -> bool {
-        let (metadata, key) = (&self.deletes.metadata, &write.key);
-        let is_copied = |it: Arc<Object>| {
-            it.residence.is_being_restored() || write.migrates && it.has_other_copy()
-        };
-        // An internal object may be the only copy, even if its key is that of an origin's object.
-        let has_origin = metadata.policies.has_origin(key) && !write.role.is_internal();
-        has_origin
-            || write.role == Role::Page
-            || metadata
-                .catalog
-                .retention()
-                .worth_of_key(write.object_key())
-                == Worth::Refetchable
-            || write
-                .part
-                .as_ref()
-                .is_some_and(|part| part.upload.is_staged())
-            || metadata.catalog.peek(key).is_some_and(is_copied)
     }
 
     /// Adjusts the reservation of a committed write to the exact size of its object.

@@ -1,3 +1,4 @@
+use crate::loss::MayEvict;
 use std::pin::pin;
 
 use infinicache_engine::{Condition, WriteOptions};
@@ -66,13 +67,11 @@ async fn write_waits_for_readers_of_a_deleted_value() {
     let read = node.deleted_while_read(100 * MIB).await;
     let needed = [Share::whole(member.clone(), member.memory.free() + MIB)];
     let other = node.object_of(b"other", 9, 1);
-    let mut taking = pin!(
-        node.cache
-            .shared
-            .writes
-            .reservations
-            .reserve_for_object(&other, &needed)
-    );
+    let mut taking = pin!(node.cache.shared.writes.reservations.reserve_for_object(
+        &other,
+        &needed,
+        MayEvict::AnyValue
+    ));
     assert!(futures_util::poll!(&mut taking).is_pending());
     drop(read);
     taking.await.unwrap();
@@ -92,7 +91,7 @@ async fn write_evicts_if_space_is_not_freed_in_time() {
             .shared
             .writes
             .reservations
-            .reserve_for_object(&other, &needed)
+            .reserve_for_object(&other, &needed, MayEvict::AnyValue)
             .await
     };
     let too_much = take(free + 300 * MIB).await.unwrap_err();
@@ -114,13 +113,11 @@ async fn read_lease_does_not_delay_eviction() {
         .grant(&ObjectRef(object));
     let needed = [Share::whole(member.clone(), member.memory.free() + MIB)];
     let other = node.object_of(b"other", 9, 1);
-    let mut taking = pin!(
-        node.cache
-            .shared
-            .writes
-            .reservations
-            .reserve_for_object(&other, &needed)
-    );
+    let mut taking = pin!(node.cache.shared.writes.reservations.reserve_for_object(
+        &other,
+        &needed,
+        MayEvict::AnyValue
+    ));
     let taken = futures_util::poll!(&mut taking);
     assert!(matches!(taken, std::task::Poll::Ready(Ok(()))), "{taken:?}");
 }

@@ -123,11 +123,14 @@ impl Ledger {
         self.were_disks_full |= settings.swarm.disks > 0 && all > settings.disk_room();
         // A write with `class=disk` evicts there, however empty the memory is.
         let writes_to_disks = settings.buckets.iter().any(|it| it.class == Some("disk"));
-        let room = if writes_to_disks {
-            self.room.min(settings.disk_room())
-        } else {
-            self.room
-        };
+        let mut room = self.room;
+        if writes_to_disks {
+            room = room.min(settings.disk_room());
+        }
+        // A write evicts if the disks take nothing for a while.
+        if self.is_failing {
+            room = room.min(settings.memory_room());
+        }
         if self.taken_from_values(settings) > room {
             self.values_exceeded_at = Some(now());
         }

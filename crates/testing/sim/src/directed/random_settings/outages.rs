@@ -76,17 +76,13 @@ fn begin(workload: &Workload, outage: Outage) {
     if outage == Outage::ManyNodes {
         ledger.lost_nodes_until = Some(Millis::MAX);
     }
-    if outage == Outage::Disks {
-        // The cache has had only its memory.
-        ledger.room = ledger.room.min(workload.settings.memory_room());
-        ledger.record_pressure(&workload.settings);
-    }
+    ledger.record_pressure(&workload.settings);
 }
 
 fn end(workload: &Workload, outage: Outage) {
     let mut ledger = workload.ledger();
-    ledger.is_failing = false;
     ledger.record_pressure(&workload.settings);
+    ledger.is_failing = false;
     if outage == Outage::ManyNodes {
         ledger.lost_nodes_until = Some(now());
     }

@@ -10,7 +10,7 @@ use std::{
 
 use infinicache_keys::tenant::Prefix;
 
-use crate::metadata::catalog::retention::Worth;
+use crate::loss::Loss;
 
 /// The maximum number of objects that one iteration requeues, which bounds how long it holds the
 /// ring lock. Any other used objects are visited last, in their old order.
@@ -19,7 +19,19 @@ const MAX_REQUEUED: usize = 50_000;
 /// The stamp with which an object was queued, and its slot.
 pub(super) type Position = (u64, u32);
 
-/// Objects on nodes, lowest stamp first. Each [`Worth`] has its own queue.
+/// The most objects that a search for those to move visits, which bounds how long it holds the ring lock. With 128
+/// nodes, about 6,000 of as many pages are on any one.
+const MAX_VISITED_TO_MOVE: usize = 65_536;
+
+/// One of the queues. They spare eviction a walk past the objects that it cannot take.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Queue {
+    Copies,
+    Values,
+    Kept,
+}
+
+/// Objects on nodes, lowest stamp first in each [`Queue`].
 #[derive(Debug, Default)]
 pub(super) struct Queues([BTreeSet<Position>; 3]);
 
@@ -40,6 +52,9 @@ pub(crate) enum Order {
     /// The evictable objects by their stamps, except that recently used values come last. At most
     /// this many of those are visited.
     Evict { max_recent: usize },
+    /// The evictable objects whose stamps are `before` this one. At most `max_values` of them are values, which may have
+    /// no other copy.
+    Colder { before: u64, max_values: usize },
 }
 
 impl Default for Order {
@@ -63,6 +78,7 @@ pub(super) struct ColdestFirst {
     /// The position in each kind of queue.
     after: [Bound<Position>; 3],
     requeues_left: usize,
+    visited: usize,
     skipped: VecDeque<u32>,
 }
 
@@ -74,13 +90,24 @@ pub(super) enum Step {
     Requeue(u32),
 }
 
+impl Queue {
+    /// Returns the queue of the objects with the rank `loss`.
+    pub(super) fn of(loss: Loss) -> Self {
+        match loss {
+            Loss::Refetchable => Self::Copies,
+            Loss::BackedUp | Loss::OnlyCopy => Self::Values,
+            Loss::Pinned | Loss::NeverEvicted | Loss::Unflushed => Self::Kept,
+        }
+    }
+}
+
 impl Queues {
-    pub(super) fn of(&self, worth: Worth) -> &BTreeSet<Position> {
-        &self.0[worth as usize]
+    pub(super) fn of(&self, queue: Queue) -> &BTreeSet<Position> {
+        &self.0[queue as usize]
     }
 
-    pub(super) fn of_mut(&mut self, worth: Worth) -> &mut BTreeSet<Position> {
-        &mut self.0[worth as usize]
+    pub(super) fn of_mut(&mut self, queue: Queue) -> &mut BTreeSet<Position> {
+        &mut self.0[queue as usize]
     }
 }
 
@@ -91,6 +118,7 @@ impl ColdestFirst {
             order,
             after: [Included((first, 0)); 3],
             requeues_left: MAX_REQUEUED,
+            visited: 0,
             skipped: VecDeque::new(),
         }
     }
@@ -102,17 +130,26 @@ impl ColdestFirst {
         last_use: impl Fn(u32) -> LastUse,
     ) -> Option<Step> {
         loop {
-            let head = |worth: Worth| {
-                let rest = (self.after[worth as usize], Unbounded);
+            let head = |queue: Queue| {
+                let rest = (self.after[queue as usize], Unbounded);
                 let heads = queues
                     .iter()
-                    .filter_map(|it| it.of(worth).range(rest).next());
-                heads.min().map(|it| (*it, worth as usize))
+                    .filter_map(|it| it.of(queue).range(rest).next());
+                heads.min().map(|it| (*it, queue as usize))
             };
-            let (refetchable, mut value) = (head(Worth::Refetchable), head(Worth::Value));
+            let (mut refetchable, mut value) = (head(Queue::Copies), head(Queue::Values));
             let mut kept = None;
             match &mut self.order {
-                Order::Move => kept = head(Worth::Kept),
+                Order::Move if self.visited == MAX_VISITED_TO_MOVE => return None,
+                Order::Move => kept = head(Queue::Kept),
+                Order::Colder { before, max_values } => {
+                    let is_colder = |((queued, _), _): &(Position, usize)| queued < before;
+                    refetchable = refetchable.filter(is_colder);
+                    value = value.filter(|value| is_colder(value) && *max_values > 0);
+                    if value.is_some() && refetchable.is_none_or(|copy| Some(copy) > value) {
+                        *max_values -= 1;
+                    }
+                }
                 Order::Evict { max_recent } => {
                     // A value that was used since it was queued may hide older ones.
                     let is_recent = value.is_some_and(|((queued, slot), _)| {
@@ -132,6 +169,7 @@ impl ColdestFirst {
             };
             self.after[queue] = Excluded((queued, slot));
             if last_use(slot).stamp <= queued {
+                self.visited += 1;
                 return Some(Step::Visit(slot));
             }
             if self.requeues_left > 0 {
@@ -149,17 +187,17 @@ mod tests {
 
     use super::{Step::*, *};
 
-    fn queues(positions: &[(Worth, Position)]) -> Queues {
+    fn queues(positions: &[(Queue, Position)]) -> Queues {
         let mut queues = Queues::default();
-        for (worth, position) in positions {
-            queues.of_mut(*worth).insert(*position);
+        for (queue, position) in positions {
+            queues.of_mut(*queue).insert(*position);
         }
         queues
     }
 
     #[test]
     fn used_objects_over_the_requeue_limit_come_last() {
-        let values = |positions: [Position; 2]| queues(&positions.map(|it| (Worth::Value, it)));
+        let values = |positions: [Position; 2]| queues(&positions.map(|it| (Queue::Values, it)));
         let queues = [values([(1, 0), (3, 2)]), values([(2, 1), (4, 3)])];
         let last_use = |slot| LastUse {
             stamp: [9, 2, 8, 4][slot as usize],
@@ -178,9 +216,9 @@ mod tests {
 
     #[test]
     fn recent_values_are_evicted_last_and_kept_ones_only_move() {
-        use Worth::{Kept, Refetchable, Value};
-        let worths = [Kept, Refetchable, Value, Value, Refetchable, Value];
-        let positions = (0..).zip(worths).map(|(at, it)| (it, (u64::from(at), at)));
+        use Queue::{Copies, Kept, Values};
+        let kinds = [Kept, Copies, Values, Values, Copies, Values];
+        let positions = (0..).zip(kinds).map(|(at, it)| (it, (u64::from(at), at)));
         let queues = [queues(&Vec::from_iter(positions))];
         let last_use = |slot| LastUse {
             stamp: u64::from(slot),
@@ -194,5 +232,8 @@ mod tests {
         assert_eq!(steps(Order::default()), [1, 2, 4, 3, 5].map(Visit));
         let limited = steps(Order::Evict { max_recent: 1 });
         assert_eq!(limited, [1, 2, 4, 3].map(Visit));
+        let colder = |before, max_values| steps(Order::Colder { before, max_values });
+        assert_eq!(colder(4, 9), [1, 2, 3].map(Visit));
+        assert_eq!(colder(9, 1), [1, 2, 4].map(Visit));
     }
 }

@@ -1,30 +1,29 @@
-//! [`Tiering`], through which parking records backups and finds the values to demote.
+//! [`BackupRecords`], through which parking records and withdraws backups.
 
 use std::{sync::Arc, time::Duration};
 
 use infinicache_engine::Error;
 use infinicache_host::boxed;
-use infinicache_pool::{Member, PoolClock};
+use infinicache_pool::PoolClock;
 use infinicache_tiers::{Backup, Index, batch::IndexEntry};
 
-use super::{delete::Deletes, reservation::Reservations};
+use super::delete::Deletes;
 use crate::{
-    capacity::{backup_requests::awaits_backup, open_writes::OpenWrites, promotions::Promotions},
+    capacity::{backup_requests::awaits_backup, open_writes::OpenWrites},
     metadata::Metadata,
     object::Object,
 };
 
-/// The backups of objects in the backing store, and the candidates for a slower class. Clones share the same state.
+/// The backups of objects in the backing store. Clones share the same state.
 #[derive(Clone)]
-pub struct Tiering {
+pub struct BackupRecords {
     pub(super) metadata: Arc<Metadata>,
     pub(super) clock: PoolClock,
     pub(super) deletes: Deletes,
     pub(super) open: Arc<OpenWrites>,
-    pub(super) reservations: Arc<Reservations>,
 }
 
-impl Tiering {
+impl BackupRecords {
     /// Returns how long an object's backup is overdue, or `None` if no backup is due.
     pub fn backup_lag(&self, object: &Object) -> Option<Duration> {
         self.metadata.backup_lag(object)
@@ -134,15 +133,5 @@ impl Tiering {
         if let Some(earlier) = self.metadata.catalog.insert(parked) {
             self.deletes.delete_in_background(&earlier, "replaced");
         }
-    }
-
-    /// Returns the objects that are read so often that they should return to memory.
-    pub fn promotions(&self) -> &Promotions {
-        &self.metadata.promotions
-    }
-
-    /// Returns the coldest values that would free `bytes` on `member` and can be demoted.
-    pub fn coldest(&self, member: &Member, bytes: u64) -> Option<Vec<Arc<Object>>> {
-        self.reservations.coldest(member, bytes)
     }
 }

@@ -6,18 +6,26 @@
 
 use std::{
     future::ready,
-    sync::{Arc, Weak},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
 use futures_util::{StreamExt, stream};
+use infinicache_engine::Error;
 use infinicache_host::{backoff::Backoff, task};
-use infinicache_objects::{Object, Placement};
+use infinicache_objects::{Loss, Object, Placement};
 use infinicache_wire::NodeClass;
 use tokio::time;
 use tracing::debug;
 
-use crate::{parking::Parking, round::round};
+use crate::{
+    cause::Cause,
+    maintenance::Maintenance,
+    relocation::{Destination, Moved},
+};
 
 /// The pause between reads after which the earlier ones no longer count toward a promotion.
 const READS_FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
@@ -28,7 +36,7 @@ const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(
 /// The task and its setting.
 #[derive(Clone)]
 pub(crate) struct Settling {
-    pub(crate) cache: Parking,
+    pub(crate) cache: Maintenance,
     /// The time without a read after which content leaves memory.
     pub(crate) demote_after: Duration,
 }
@@ -41,23 +49,17 @@ enum Move {
     Unread,
 }
 
-/// The result of a visit of all objects.
-#[derive(Default)]
-struct Due {
-    objects: Vec<Weak<Object>>,
-    /// True if slower classes hold anything that an origin or the backing store has too.
-    disks_have_copies: bool,
-}
-
 impl Settling {
     /// Runs a round at regular intervals. Never returns.
     pub(crate) async fn run(self) {
-        let Parking { objects, shared } = &self.cache;
+        let cache = &self.cache;
+        let objects = &cache.objects;
         let mut backoff = RETRY;
         loop {
-            time::sleep(round(objects)).await;
-            let is_needed = shared.nodes.list().has_classes()
-                || shared.policies.all().iter().any(|it| it.code.is_some());
+            time::sleep(objects.catalog().sweep_interval()).await;
+            let policies = &objects.settings().policies;
+            let is_needed = cache.nodes.list().has_classes()
+                || policies.all().iter().any(|it| it.code.is_some());
             if !is_needed || objects.check_open().is_err() {
                 continue;
             }
@@ -65,11 +67,11 @@ impl Settling {
             let all = self.clone();
             let due = task::spawn_blocking(move || all.find_due()).await;
             let due = due.unwrap_or_default();
-            let is_idle = due.objects.is_empty();
+            let is_idle = due.is_empty();
             // Slow disks must leave transfers for repair.
-            let parallel = shared.transfers.max_pool_transfers().div_ceil(2).max(1);
-            let moves =
-                stream::iter(due.objects).map(|object| self.settle(object, due.disks_have_copies));
+            let parallel = cache.transfers.max_pool_transfers().div_ceil(2).max(1);
+            let small_values_fit = AtomicBool::new(true);
+            let moves = stream::iter(due).map(|object| self.settle(object, &small_values_fit));
             let moved = moves.buffer_unordered(parallel);
             if moved
                 .fold(is_idle, |any, is_moved| ready(any || is_moved))
@@ -83,8 +85,8 @@ impl Settling {
     }
 
     /// Returns the objects to move. Metadata leaves memory after the last content.
-    fn find_due(&self) -> Due {
-        let (mut due, mut metadata) = (Due::default(), Vec::new());
+    fn find_due(&self) -> Vec<Weak<Object>> {
+        let (mut due, mut metadata) = (Vec::new(), Vec::new());
         let (mut has_content_in_memory, mut has_content_elsewhere) = (false, false);
         self.cache.objects.catalog().for_each(|object| {
             let Some(level) = object.residence.level_on_nodes() else {
@@ -96,76 +98,81 @@ impl Settling {
             let is_content = !is_metadata(&object);
             has_content_in_memory |= is_content && level == 0;
             has_content_elsewhere |= is_content && level > 0;
-            due.disks_have_copies = due.disks_have_copies || level > 0 && object.has_other_copy();
             match self.next_move(&object) {
                 Some(Move::Unread) if !is_content => metadata.push(Arc::downgrade(&object)),
-                Some(_) => due.objects.push(Arc::downgrade(&object)),
+                Some(_) => due.push((object.last_use(), Arc::downgrade(&object))),
                 None => {}
             }
         });
+        // Coldest first. A move evicts only what is colder, so in any other order full disks would leave more in memory.
+        due.sort_by_key(|(last_use, _)| *last_use);
+        let mut due = Vec::from_iter(due.into_iter().map(|(_, object)| object));
         if has_content_elsewhere && !has_content_in_memory {
-            due.objects.append(&mut metadata);
+            due.append(&mut metadata);
         }
         due
     }
 
-    /// Moves an object if that is still due, and returns whether it has.
-    async fn settle(&self, object: Weak<Object>, disks_have_copies: bool) -> bool {
-        let Parking { objects, shared } = &self.cache;
+    /// Moves an object if that is still due, and returns whether it has. Once a small value has found no room, it clears
+    /// `small_values_fit` and skips the others, of which there may be millions.
+    async fn settle(&self, object: Weak<Object>, small_values_fit: &AtomicBool) -> bool {
+        let cache = &self.cache;
         let Some(object) = object.upgrade() else {
             return false;
         };
-        let transfers = &shared.transfers;
-        let moved = match self.next_move(&object) {
+        let class = match self.next_move(&object) {
             None => return false,
-            Some(Move::Policy(class)) => transfers.migrate(objects, &object, class).await,
-            Some(Move::Unread) if disks_have_copies || object.has_other_copy() => {
-                transfers.migrate(objects, &object, NodeClass::Disk).await
-            }
-            // A cache of only copies would lose one of them, although memory has room.
-            Some(Move::Unread) => {
-                transfers
-                    .reencode_in_free_space(objects, &object, NodeClass::Disk)
-                    .await
-            }
+            Some(Move::Policy(class)) => class,
+            Some(Move::Unread) => NodeClass::Disk,
         };
-        moved.unwrap_or_else(|error| {
-            debug!(?object, %error, "cannot migrate an object");
-            shared.metrics.demotion_failures.inc();
-            false
-        })
+        let is_small = !class.is_memory() && cache.objects.writes().is_small_value(&object);
+        if is_small && !small_values_fit.load(Relaxed) {
+            return false;
+        }
+        let moving = cache.relocate(&object, Destination::Class(class), Cause::Settling);
+        match moving.await {
+            Ok(moved) => moved == Moved::Rewritten,
+            Err(error) => {
+                debug!(?object, %error, "cannot migrate an object");
+                cache.metrics.demotion_failures.inc();
+                if is_small && matches!(error, Error::OutOfMemory(_)) {
+                    small_values_fit.store(false, Relaxed);
+                }
+                false
+            }
+        }
     }
 
     /// Returns why an object should be rewritten, or `None` if it can stay as it is.
     fn next_move(&self, object: &Object) -> Option<Move> {
-        let Parking { objects, shared } = &self.cache;
+        let Maintenance {
+            objects, placement, ..
+        } = &self.cache;
+        let policies = &objects.settings().policies;
         let (key, size) = (object.key(), Some(object.stored_size()));
         // Idle time has a resolution of one second, so the true value may be almost a second less.
         let is_unread = object.residence.level_on_nodes()? == 0
             && self.demote_after != Duration::MAX
             && (object.reference_bit().idle() > self.demote_after || is_metadata(object));
-        if !is_unread && !shared.policies.overrides_placement(key) {
+        if !is_unread && !policies.overrides_placement(key) {
             return None;
         }
         let class = objects.class_of(object);
-        let classes = shared.placement.classes_for(key);
+        let classes = placement.classes_for(key);
         if class < classes[0] {
             return Some(Move::Policy(classes[0]));
         } else if is_unread
             && classes.contains(&NodeClass::Disk)
-            && shared.policies.of(key, |it| it.class) != Some(NodeClass::Memory)
-            && !object.is_journaled()
+            && policies.of(key, |it| it.class) != Some(NodeClass::Memory)
+            // Its flush reads it soon, and then it is cached like any other.
+            && objects.loss(object) != Loss::Unflushed
         {
             return Some(Move::Unread);
         }
-        let code = shared.policies.code(key, size, objects.settings().code);
-        let is_outdated = shared.policies.overrides_code(key)
+        let code = policies.code(key, size, objects.settings().code);
+        let is_outdated = policies.overrides_code(key)
             && code != object.code()
-            && shared
-                .placement
-                .code_for(object.object_key(), class, size)
-                .ok()?
-                == code;
+            && placement.code_for(object.object_key(), class, size).ok()? == code;
         is_outdated.then_some(Move::Policy(class))
     }
 }
