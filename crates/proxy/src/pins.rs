@@ -42,7 +42,7 @@ use self::{
 };
 pub use self::{preload_file::check_preload_file, preloads::is_declared_pin};
 
-/// How often the list's version and the size of the pinned pages are checked.
+/// How often the list's version is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The backoff after rounds that have left a pin incomplete.
@@ -187,9 +187,10 @@ impl PinKeeper {
         let mut backoff = RETRY;
         loop {
             let began = clock::now();
-            let uncached_writes = self.cache.uncached_pinned_writes();
+            // Before the round, which does not notice if a page is lost after its check.
+            let gaps = self.gaps();
             let result = self.round().await;
-            let gap = self.until_gap(uncached_writes);
+            let gap = self.until_gap(gaps);
             if let Err(error) = &result {
                 self.record_list_failure(error);
             }
@@ -207,14 +208,16 @@ impl PinKeeper {
         }
     }
 
-    /// Waits until pinned pages are lost, or there have been more than `uncached_writes`.
-    async fn until_gap(&self, uncached_writes: u64) {
-        let complete = self.cache.room().kept().pinned_bytes;
+    /// Returns how often pinned pages have been lost, or a write has left them out.
+    fn gaps(&self) -> u64 {
+        self.cache.room().pinned_removals() + self.cache.uncached_pinned_writes()
+    }
+
+    /// Waits until there have been more gaps than `known`.
+    async fn until_gap(&self, known: u64) {
         loop {
             time::sleep(RETRY.first()).await;
-            if self.cache.room().kept().pinned_bytes < complete
-                || self.cache.uncached_pinned_writes() > uncached_writes
-            {
+            if self.gaps() > known {
                 return;
             }
         }
