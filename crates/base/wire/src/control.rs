@@ -366,6 +366,9 @@ pub struct NodeStatus {
     pub used: u64,
     /// Number of chunks placed on the node.
     pub chunks: u64,
+    /// The limit on that number, for a disk node that is awake. Reported since 0.6.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_chunks: Option<u64>,
     /// Milliseconds since the last message from the node.
     #[serde(default)]
     pub heard_ms: Option<u64>,
@@ -385,6 +388,15 @@ impl NodeStatus {
     pub fn is_empty(&self) -> bool {
         self.used == 0 && self.chunks == 0
     }
+
+    /// Returns how much of its capacity is used up, in bytes. That is more than `used` if the node is closer to its limit
+    /// on chunks.
+    pub fn filled(&self) -> u64 {
+        let max_chunks = self.max_chunks.unwrap_or(0);
+        let scaled = u128::from(self.capacity) * u128::from(self.chunks.min(max_chunks));
+        let by_chunks = scaled.checked_div(max_chunks.into()).unwrap_or(0);
+        self.used.max(by_chunks as u64)
+    }
 }
 
 /// Totals for the nodes of one class.
@@ -396,6 +408,8 @@ pub struct ClassUsage {
     pub nodes: usize,
     /// Bytes placed on the nodes.
     pub used: u64,
+    /// The sum of [`NodeStatus::filled`].
+    pub filled: u64,
     /// Total capacity in bytes of the nodes, including those that are asleep.
     pub capacity: u64,
 }
@@ -409,6 +423,7 @@ impl ClassUsage {
             usage.class = node.class;
             usage.nodes += 1;
             usage.used += node.used;
+            usage.filled += node.filled();
             usage.capacity += node.capacity;
         }
         classes.into_values().collect()

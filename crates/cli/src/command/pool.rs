@@ -171,8 +171,11 @@ fn nodes(view: &PoolStatus) -> String {
                 .map_or("-".into(), |instance| instance.to_string()),
             of_process(human::bytes(node.used)),
             of_process(human::bytes(node.capacity)),
-            of_process(fill(node.used, node.capacity)),
-            of_process(node.chunks.to_string()),
+            of_process(fill(node.filled(), node.capacity)),
+            of_process(match node.max_chunks {
+                Some(max) => format!("{} of {max}", node.chunks),
+                None => node.chunks.to_string(),
+            }),
             last_seen(node),
         ]
     };
@@ -235,7 +238,7 @@ fn summary(view: &PoolStatus) -> String {
         states.join(", "),
         human::bytes(used),
         human::bytes(capacity),
-        fill(used, capacity),
+        fill(sum(NodeStatus::filled), capacity),
         sum(|node| node.chunks),
     )
 }
@@ -259,6 +262,7 @@ mod tests {
             capacity: if is_up { 256 << 20 } else { 0 },
             used: if is_up { 64 << 20 } else { 0 },
             chunks: if is_up { 3 } else { 0 },
+            max_chunks: None,
             heard_ms: is_up.then_some(120),
             slow: number == 1,
             resting: is_up && number == 0,
@@ -306,6 +310,17 @@ mod tests {
             ("a:1".into(), Ok(view)),
             ("b:2".into(), Err(Error::Unreachable("b:2: gone".into()))),
         ]
+    }
+
+    #[test]
+    fn node_at_its_limit_on_chunks_shows_as_full() {
+        let (_, view) = pools().remove(0);
+        let mut view = view.unwrap();
+        view.nodes.truncate(1);
+        view.nodes[0].max_chunks = Some(3);
+        let text = nodes(&view);
+        assert!(text.contains("100%  3 of 3"), "{text}");
+        assert!(text.contains("used (100%), 3 chunks"), "{text}");
     }
 
     #[test]

@@ -293,6 +293,7 @@ impl FakeProxy {
             capacity: 1 << 30,
             used: 0,
             chunks: 0,
+            max_chunks: None,
             heard_ms: Some(0),
             slow: false,
             resting: false,

@@ -132,6 +132,7 @@ fn benefit(report: &CacheReport) -> String {
 fn capacity(report: &CacheReport) -> String {
     let mut classes = vec![ClassUsage {
         used: report.used_bytes,
+        filled: report.used_bytes,
         // A draining node still holds data, but its capacity no longer counts as usable.
         capacity: report.total_capacity_bytes.max(report.capacity_bytes),
         ..ClassUsage::default()
@@ -139,6 +140,7 @@ fn capacity(report: &CacheReport) -> String {
     let others = ClassUsage::of(&report.nodes).into_iter();
     classes.extend(others.filter(|usage| !usage.class.is_memory()));
     let used = classes.iter().map(|usage| usage.used).sum();
+    let filled = classes.iter().map(|usage| usage.filled).sum();
     let total = classes.iter().map(|usage| usage.capacity).sum();
     // With a backing store, values are parked rather than evicted when space runs out.
     let last_full = report.last_eviction_seconds;
@@ -146,7 +148,7 @@ fn capacity(report: &CacheReport) -> String {
         ("keys and pages", report.objects.to_string()),
         ("used, with parity", format_size(used)),
         ("capacity of all nodes", format_size(total)),
-        ("full", percent(used, total)),
+        ("full", percent(filled, total)),
         ("objects evicted", report.evicted_objects.to_string()),
         ("last out of space", last_full.map_or("never".into(), ago)),
     ]);
@@ -158,7 +160,7 @@ fn capacity(report: &CacheReport) -> String {
             usage.class.to_string(),
             format_size(usage.used),
             format_size(usage.capacity),
-            percent(usage.used, usage.capacity),
+            percent(usage.filled, usage.capacity),
         ]
     });
     totals + &table(["class", "used", "capacity", "full"], rows)

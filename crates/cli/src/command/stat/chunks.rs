@@ -189,6 +189,7 @@ mod tests {
             capacity: 100,
             used: 0,
             chunks: 0,
+            max_chunks: None,
             heard_ms: None,
             slow: false,
             resting: false,

@@ -235,6 +235,7 @@ impl Availability {
                 capacity: state.capacity(member).unwrap_or(0),
                 used: member.map_or(0, |it| it.memory.used()),
                 chunks: member.map_or(0, |it| it.memory.chunks()),
+                max_chunks: member.and_then(|it| it.memory.max_chunks()),
                 heard_ms: current
                     .map(|it| now.saturating_duration_since(it.last_seen).as_millis() as u64),
                 slow: is_silent

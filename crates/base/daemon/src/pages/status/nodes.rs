@@ -66,6 +66,7 @@ fn node(node: &NodeStatus) -> String {
         chunks,
         ..
     } = *node;
+    let filled = node.filled();
     let name = escape(&node.name);
     let state = node.state.as_str();
     let class = if node.class.is_memory() {
@@ -80,7 +81,7 @@ fn node(node: &NodeStatus) -> String {
     };
     format!(
         "<li class=\"{state}\"><b>{name}</b> <span>{state}{problem}</span> \
-         <progress value=\"{used}\" max=\"{capacity}\"></progress> \
+         <progress value=\"{filled}\" max=\"{capacity}\"></progress> \
          <small>{}, chunks: {chunks}</small> <small>{class}</small></li>",
         format_size(used)
     )
@@ -105,6 +106,7 @@ mod tests {
             capacity: 2,
             used: 1,
             chunks: 1,
+            max_chunks: None,
             heard_ms: None,
             slow: number == 99,
             resting: false,
