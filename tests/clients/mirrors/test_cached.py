@@ -2,7 +2,7 @@
 
 import json
 
-from .cache import mirror_of
+from .cache import NO_RECHECKS, mirror_of
 from .case import Case
 from .clients import bearer, fetch
 from .hub import MIB, Hub, random_model
@@ -85,6 +85,34 @@ class Cached(Case):
         self.command("evict hf://acme/tiny-2")
         self.assertEqual(self.entries("hf://"), {})
         self.assert_same(self.snapshot("acme/tiny"), files)
+
+    def test_nodes_stop_without_files_and_the_next_download_stores_its_responses_again(self):
+        hub, files = Hub(self.sandbox), random_model("tiny", MIB)
+        hub.add("acme/tiny", files)
+        # The leader's copies of the responses stay fresh, so it does not fetch them again.
+        mirror = mirror_of("huggingface", hub, NO_RECHECKS)
+        cache = self.start(*mirror, "--proxies", "2", "--min-nodes", "0", "--idle-window", "3s").wake()
+        cache.redis(b"DEL wake")
+        leader, (follower,) = cache.roles()
+        leader_url, follower_url = (f"http://{proxy['mirror']}" for proxy in (leader, follower))
+
+        def report():
+            return json.loads(fetch(f"http://{leader['admin']}", "/report").body)
+
+        self.get_directory("hf://acme/tiny", INFINICACHE_MIRROR_URL=leader_url)
+        until(lambda: self.json("cached")["total"]["cached_bytes"] == size(files), "all pages are stored")
+        self.command("evict hf://acme/tiny")
+        until(lambda: all(it["state"] == "asleep" for it in report()["nodes"]), "the nodes stop", interval=0.5)
+
+        self.get_directory("hf://acme/tiny", INFINICACHE_MIRROR_URL=leader_url)
+        with hub.down():
+            target = self.sandbox.directory() / "model"
+            words = ["get", "hf://acme/tiny", target]
+            until(
+                lambda: cache.command(*words, check=False, INFINICACHE_MIRROR_URL=follower_url).returncode == 0,
+                "the follower serves the model",
+            )
+        self.assertEqual((target / "README.md").read_bytes(), files["README.md"])
 
     def test_files_count_for_each_model_that_reads_them(self):
         hub, base = Hub(self.sandbox), random_model("base", MIB)

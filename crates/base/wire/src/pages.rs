@@ -25,6 +25,10 @@ pub const MIN_PAGE_BYTES: u64 = 1 << 10;
 /// The maximum size of an object.
 pub const MAX_OBJECT_BYTES: u64 = 1 << 46;
 
+/// How long the leader keeps the mirrors' responses after the last use of any mirror, if no mirrored
+/// file has pages. This lets a download that has listed a model store its first page.
+pub const KEEP_RESPONSES_WITHOUT_PAGES: Duration = Duration::from_secs(30);
+
 /// The size of the blocks in which a page reaches its readers. The origin client reads in blocks of
 /// the same size, or each would have to be copied.
 const BLOCK_BYTES: u64 = 256 << 10;

@@ -4,14 +4,14 @@
 //! as long as it has pages. The leader hands out leases, but never learns where the bytes come from
 //! or which credentials fetch them.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use infinicache_engine::Error;
 use infinicache_objects::{Database, OriginRecord, page_key};
 use infinicache_wire::{
     Attributes, Version,
     contents::FileLabel,
-    pages::{Declared, MAX_OBJECT_BYTES, PageSource, Record},
+    pages::{Declared, KEEP_RESPONSES_WITHOUT_PAGES, MAX_OBJECT_BYTES, PageSource, Record},
 };
 
 use crate::{models, read_through::ReadThrough};
@@ -63,6 +63,23 @@ impl ReadThrough {
         })
     }
 
+    /// Returns whether a mirrored file has pages or may get some soon: one of its pages is being
+    /// fetched, or it was declared within [`KEEP_RESPONSES_WITHOUT_PAGES`].
+    pub(crate) fn expects_supplied_pages(&self) -> bool {
+        let records = &self.shared.records;
+        let keys = records.keys(|key| Database::of(key) == Database::MIRRORS);
+        let mut files = keys.iter().filter_map(|key| records.current(key));
+        files.any(|file| {
+            let declared_ms = file.expires_at().unwrap_or(0).saturating_sub(KEEP_EMPTY_MS);
+            let idle = Duration::from_millis(self.objects.now_ms().saturating_sub(declared_ms));
+            // A fetch ends its lease after it has stored its page, so look at the leases first.
+            let is_fetching = file.fetches().leased().len() > 0;
+            idle < KEEP_RESPONSES_WITHOUT_PAGES
+                || is_fetching
+                || self.shared.origins.has_bytes(&file)
+        })
+    }
+
     /// Names the declared object with the stored key `key`.
     pub fn set_label(&self, key: &[u8], label: &FileLabel) {
         if let Some(record) = self.shared.records.current(key) {
@@ -108,6 +125,24 @@ mod tests {
         let page = one.object_of(&record.page_key(index), sequence, 5);
         one.insert(page.clone());
         page.version()
+    }
+
+    #[tokio::test]
+    async fn pages_are_expected_after_a_declaration_and_during_a_fetch() {
+        let one = OneNode::new().await;
+        let cache = &read_through(&one);
+        let key = Database::MIRRORS.encode(b"key");
+        cache.declare(&key, 1, 5, None).unwrap();
+        assert!(cache.expects_supplied_pages());
+
+        let record = cache.shared.records.current(&key).unwrap();
+        record.set_expiry(Some(cache.objects.now_ms()));
+        assert!(!cache.expects_supplied_pages());
+        let lease = PageLease::claim(cache, &record, 0);
+        assert!(cache.expects_supplied_pages());
+        store(&one, cache, &key, 0, 1);
+        drop(lease);
+        assert!(cache.expects_supplied_pages());
     }
 
     #[tokio::test]

@@ -7,6 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use infinicache_objects::{Database, Loss, Object, OriginRecord};
+use infinicache_wire::pages::KEEP_RESPONSES_WITHOUT_PAGES;
 
 use crate::{heads, read_through::ReadThrough};
 
@@ -27,10 +28,42 @@ pub struct UnreadSweep<'a> {
     stored: Vec<u64>,
     /// The objects on the nodes, if all are refetchable and have been unread long enough to hibernate.
     before_hibernation: Option<Vec<Weak<Object>>>,
-    /// The unread responses and seals of mirrors. Processes serve their own copies of these, so
-    /// they count as read for as long as any file has pages.
-    mirror_metadata: Vec<Weak<Object>>,
-    has_mirrored_pages: bool,
+    /// `None` once a mirrored file has been found to have pages.
+    mirror_metadata: Option<MirrorMetadata>,
+}
+
+/// The responses and seals of mirrors that no pin needs. Processes serve their own copies of these,
+/// so they count as read for as long as any file has pages.
+#[derive(Default)]
+struct MirrorMetadata {
+    /// The objects that have been unread for their `keep-unread`.
+    unread: Vec<Weak<Object>>,
+    others: Vec<Weak<Object>>,
+    /// True if any of them was used within [`KEEP_RESPONSES_WITHOUT_PAGES`].
+    is_in_use: bool,
+}
+
+impl MirrorMetadata {
+    fn add(&mut self, object: &Arc<Object>, idle: Duration, is_unread: bool) {
+        self.is_in_use |= idle < KEEP_RESPONSES_WITHOUT_PAGES;
+        if is_unread {
+            self.unread.push(Arc::downgrade(object));
+        } else {
+            self.others.push(Arc::downgrade(object));
+        }
+    }
+
+    /// Drops what would only keep the nodes awake, given that no file has pages to serve in an outage.
+    fn drop_unused(mut self, cache: &ReadThrough) {
+        // All or none: a public response must not outlive the refusal that has withdrawn it, and a
+        // download in progress needs its listing, however long ago that was stored.
+        if !self.is_in_use && !self.others.is_empty() && !cache.expects_supplied_pages() {
+            self.unread.append(&mut self.others);
+        }
+        for object in self.unread.iter().filter_map(Weak::upgrade) {
+            cache.objects.discard(&object, "expired");
+        }
+    }
 }
 
 impl<'a> UnreadSweep<'a> {
@@ -41,8 +74,7 @@ impl<'a> UnreadSweep<'a> {
             options,
             stored: vec![0; cache.shared.collections.all().len()],
             before_hibernation: options.drop_pages_when_idle.map(|_| Vec::new()),
-            mirror_metadata: Vec::new(),
-            has_mirrored_pages: false,
+            mirror_metadata: Some(MirrorMetadata::default()),
         }
     }
 
@@ -83,13 +115,22 @@ impl<'a> UnreadSweep<'a> {
         } else if let Some(objects) = self.before_hibernation.as_mut().filter(|_| is_on_nodes) {
             objects.push(Arc::downgrade(object));
         }
-        let is_page = object.is_page();
-        self.has_mirrored_pages |= is_mirrored && is_page;
-        let keep_unread = || self.cache.shared.policies.of(key, |it| it.keep_unread);
-        if !is_droppable || idle < keep_unread().unwrap_or(self.options.keep_unread) {
+        if is_mirrored && object.is_page() {
+            self.mirror_metadata = None;
+        }
+        if !is_droppable {
             return false;
-        } else if is_mirrored && !is_page {
-            self.mirror_metadata.push(Arc::downgrade(object));
+        }
+        let keep_unread = self.cache.shared.policies.of(key, |it| it.keep_unread);
+        let is_unread = idle >= keep_unread.unwrap_or(self.options.keep_unread);
+        if let Some(metadata) = &mut self.mirror_metadata
+            && is_mirrored
+            && !self.cache.shared.origins.is_or_may_be_pinned(key)
+        {
+            metadata.add(object, idle, is_unread);
+        }
+        if !is_unread {
+            return false;
         }
         let is_empty_head = object.origin_record().is_some() && object.size() == 0;
         (object.has_origin_bytes() || is_empty_head)
@@ -98,10 +139,8 @@ impl<'a> UnreadSweep<'a> {
 
     /// Drops what depends on all other objects.
     pub fn finish(self) {
-        if !self.has_mirrored_pages {
-            for object in self.mirror_metadata.iter().filter_map(Weak::upgrade) {
-                self.cache.objects.discard(&object, "expired");
-            }
+        if let Some(metadata) = self.mirror_metadata {
+            metadata.drop_unused(self.cache);
         }
         let idle = self.before_hibernation.unwrap_or_default();
         for object in idle.iter().filter_map(Weak::upgrade) {

@@ -13,7 +13,7 @@ use std::{
 use infinicache_engine::Error;
 use infinicache_host::{clock, hash::HashMap};
 use infinicache_remote::SuppliedObject;
-use infinicache_wire::{Version, contents::FileLabel};
+use infinicache_wire::{Version, contents::FileLabel, pages::KEEP_RESPONSES_WITHOUT_PAGES};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
@@ -31,8 +31,9 @@ use crate::{
     upstream::Upstream,
 };
 
-/// How long a file that did not match its digest cannot be resumed.
-const REJECTED_FOR: Duration = Duration::from_secs(30);
+/// How long a file that did not match its digest cannot be resumed. Its pages are deleted, so the
+/// leader may keep the note of the rejection no longer than this.
+const REJECTED_FOR: Duration = KEEP_RESPONSES_WITHOUT_PAGES;
 
 /// The number of large files that are verified at a time, and the number that are sealed.
 const MAX_VERIFYING: usize = 8;
@@ -50,6 +51,8 @@ pub(crate) struct Files {
     pub(crate) storage: Arc<Storage>,
     pub(crate) metrics: MirrorMetrics,
     downloads: Downloads,
+    /// When a file was last found to lack pages.
+    last_miss: Mutex<Option<Instant>>,
     /// The sealed pages that were found recently, and until when they are used, by the key of the file.
     sealed: Mutex<HashMap<String, (SuppliedObject, Instant)>>,
     pub(crate) verifying: SharedWork<String, ()>,
@@ -70,6 +73,7 @@ impl Files {
             storage,
             metrics,
             downloads: Downloads::default(),
+            last_miss: Mutex::default(),
             sealed: Mutex::default(),
             verifying: SharedWork::default(),
             sealing: SharedWork::default(),
@@ -77,6 +81,17 @@ impl Files {
             sealing_permits: Semaphore::new(MAX_VERIFYING),
             hashing: Hashing::default(),
         })
+    }
+
+    /// Records that a file lacks pages. The leader may have dropped the responses about it, which
+    /// this process would not store again for as long as its own copies are fresh.
+    fn record_miss(&self) {
+        let now = clock::now();
+        let previous = self.last_miss.lock().replace(now);
+        // The leader drops nothing so soon after the declaration that found the previous miss.
+        if previous.is_none_or(|at| now - at > KEEP_RESPONSES_WITHOUT_PAGES / 2) {
+            self.storage.restore_copies(self.upstream.spec.auth_ttl);
+        }
     }
 
     /// Returns the file at `location`, which the upstream has allowed its caller to read with `metadata`.
@@ -176,7 +191,11 @@ impl Seal {
 impl File {
     /// Returns the repository's own pages of the file.
     pub(crate) async fn declare(&self, need: Need) -> Result<SuppliedObject, Error> {
-        self.declare_at(&self.key, Some(&self.label), need).await
+        let object = self.declare_at(&self.key, Some(&self.label), need).await?;
+        if object.state().missing > 0 {
+            self.files.record_miss();
+        }
+        Ok(object)
     }
 
     /// Returns the pages under `key`, which may be another repository's for the same file.

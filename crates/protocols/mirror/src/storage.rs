@@ -1,6 +1,7 @@
 //! The mirrors' access to the cache. A cache that fails is skipped until it responds again.
 
 use std::{
+    cmp::Reverse,
     collections::BTreeSet,
     sync::{
         Arc, OnceLock,
@@ -17,8 +18,9 @@ use infinicache_http::Store;
 use infinicache_pages::Pages;
 use infinicache_remote::SuppliedObject;
 use infinicache_wire::{
-    Attributes, HiddenDatabase,
+    Attributes, Condition, HiddenDatabase,
     contents::{Contents, ContentsRequest, FileLabel, Scope},
+    pages::KEEP_RESPONSES_WITHOUT_PAGES,
 };
 use parking_lot::Mutex;
 use tokio::{sync::Semaphore, time};
@@ -150,11 +152,34 @@ impl Storage {
             return;
         };
         task::spawn(async move {
-            let writing = write(store, key, response.encode()).boxed();
+            let writing = write(&store, key, response.encode(), None).boxed();
             if let Err(error) = within(LONG_TIMEOUT, writing).await {
                 debug!(%error, "cannot store an answer of a mirror");
             }
             drop(permit);
+        });
+    }
+
+    /// Stores this process's copies of up to `max_age` again, in the background, if the cache lacks them.
+    pub(crate) fn restore_copies(&self, max_age: Duration) {
+        let may_be_dropped = |copy: &MetadataResponse| {
+            copy.is_within(max_age) && !copy.is_within(KEEP_RESPONSES_WITHOUT_PAGES)
+        };
+        let mut copies =
+            Vec::from_iter(self.copies.iter().filter(|(_, copy)| may_be_dropped(copy)));
+        let Some(store) = self.store.clone().filter(|_| !copies.is_empty()) else {
+            return;
+        };
+        // Newest first, so that a failure cannot leave a response without the refusal that withdraws it.
+        copies.sort_by_key(|(_, copy)| Reverse(copy.at_ms));
+        task::spawn(async move {
+            for (key, copy) in copies {
+                let restoring = write_if_absent(&store, key, &copy).boxed();
+                if let Err(error) = within(LONG_TIMEOUT, restoring).await {
+                    debug!(%error, "cannot store an answer of a mirror again");
+                    return;
+                }
+            }
         });
     }
 
@@ -274,12 +299,33 @@ async fn read(store: &Store, key: &str) -> Result<Option<MetadataResponse>, Erro
     Ok(MetadataResponse::decode(&pieces.concat().into()))
 }
 
-async fn write(store: Store, key: String, value: Bytes) -> Result<(), Error> {
+async fn write_if_absent(
+    store: &Store,
+    key: String,
+    response: &MetadataResponse,
+) -> Result<(), Error> {
+    if store.connect().await?.peek(key.as_bytes()).await?.is_some() {
+        return Ok(());
+    }
+    // Another process may store a newer response meanwhile.
+    write(store, key, response.encode(), Some(Condition::Absent)).await
+}
+
+async fn write(
+    store: &Store,
+    key: String,
+    value: Bytes,
+    condition: Option<Condition>,
+) -> Result<(), Error> {
+    let options = WriteOptions {
+        condition,
+        ..WriteOptions::default()
+    };
     let (key, size) = (Bytes::from(key), value.len() as u64);
     let body = stream::once(future::ok(value)).boxed();
     let upload = store.upload(&key, size, body).await?;
     upload
-        .commit(Attributes::default(), &WriteOptions::default())
+        .commit(Attributes::default(), &options)
         .await
         .map(drop)
 }
