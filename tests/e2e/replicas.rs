@@ -15,7 +15,7 @@ use crate::{
     failover::{Load, transfer_across, work},
     fronts::Front,
     processes::kill,
-    resp::Raw,
+    resp::{Raw, query},
     values::Value,
 };
 
@@ -226,6 +226,33 @@ async fn front_does_not_leave_a_paused_leader() {
     let mut client = front.raw().await;
     assert_eq!(client.ask("CLIENT PAUSE 4000").await, "+OK");
     assert_eq!(client.ask("INCR count").await, ":1");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn front_of_the_leaders_own_address_follows_a_failover() {
+    let cluster = start_three_proxies().await;
+    let (leader, _) = roles(&cluster).await;
+    until("the leader knows the other proxies", async || {
+        (cluster.pool().await.proxies.len() == 3).then_some(())
+    })
+    .await;
+    let with_session = Front::start_at(leader.redis, &[]).await;
+    let without_session = Front::start_at(leader.redis, &[]).await;
+    let mut client = with_session.raw().await;
+    assert_eq!(client.ask("SET key value").await, "+OK");
+    assert_eq!(without_session.raw().await.ask("STRLEN key").await, ":5");
+    // Each front asks for the list of proxies in the background.
+    until("both fronts have asked for the proxies", async || {
+        let clients: String = query(&mut cluster.redis().await, "CLIENT", "LIST").await;
+        (clients.matches("cmd=ic.nodes").count() >= 2).then_some(())
+    })
+    .await;
+
+    kill(leader.process, Signal::STOP);
+    let resumed = client.ask("STRLEN key").await;
+    let started = without_session.raw().await.ask("STRLEN key").await;
+    kill(leader.process, Signal::CONT);
+    assert_eq!([resumed, started], [":5", ":5"]);
 }
 
 /// Reads `count` bulk strings.

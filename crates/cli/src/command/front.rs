@@ -129,7 +129,7 @@ impl Front {
                 fetches_first_pages: false,
                 leader_pages: Default::default(),
                 probe: Some(probe.clone()),
-                leader,
+                leader: leader.clone(),
                 failover_wait,
                 policies: policies.clone(),
                 origins: self.origins.clone(),
@@ -153,7 +153,7 @@ impl Front {
             let listeners = vec![Arc::new(listener).into()];
             let serve = infinicache_front::serve(
                 listeners,
-                LeadingProxy::search(first, reach),
+                LeadingProxy::search(first, leader, reach),
                 options,
                 Box::pin(async move {
                     stop.await;

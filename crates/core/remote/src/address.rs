@@ -86,8 +86,13 @@ impl Address {
 
     /// Returns the address of another replica of the same cache, keeping credentials and TLS name.
     pub fn for_replica(&self, address: SocketAddr) -> Self {
+        self.with_host_port(address.to_string())
+    }
+
+    /// Like [`Self::for_replica`], but the host may be a name.
+    pub(crate) fn with_host_port(&self, host_port: String) -> Self {
         Self {
-            host_port: address.to_string(),
+            host_port,
             name: Some(self.server_name().into()),
             ..self.clone()
         }

@@ -283,6 +283,17 @@ impl Endpoint {
         time::timeout(remaining, searching.boxed()).await.is_ok()
     }
 
+    /// Returns whether the leader has listed proxies that could take over.
+    pub(crate) fn knows_replicas(&self) -> bool {
+        self.known.lock().addresses().next().is_some()
+    }
+
+    /// Searches once, and returns the `host:port` of the leader, or of a follower that reaches it.
+    pub(crate) async fn serving_address(&self) -> Option<String> {
+        let is_found = self.search(Duration::ZERO).await;
+        is_found.then(|| self.current.lock().address().to_owned())
+    }
+
     /// Searches for a leader that serves requests, and returns whether there is one. Concurrent
     /// callers share a search, and a success is reused for `max_age`.
     #[boxed]

@@ -9,6 +9,7 @@ use redis_protocol::resp2::types::{BytesFrame, Resp2Frame};
 use tokio::time;
 
 use crate::{
+    address::Address,
     connection::{Connection, Halves, Owner},
     error_reply::parse_error_reply,
     leader_client::{LeaderClient, located_value::LocatedValue},
@@ -92,6 +93,18 @@ impl LeaderClient {
             ))),
             Err(error) => Err(connector.connection_error(error)),
         }
+    }
+
+    /// Returns whether this client has [learned](Self::track_proxies) of proxies that could take over.
+    pub fn knows_replicas(&self) -> bool {
+        self.control().endpoint().knows_replicas()
+    }
+
+    /// Asks the known proxies for the leader, which can take a few seconds. Returns the address of a
+    /// proxy that serves requests, with the credentials and TLS name of `configured`.
+    pub async fn find_serving_proxy(&self, configured: &Address) -> Option<Address> {
+        let address = self.control().endpoint().serving_address().await?;
+        Some(configured.with_host_port(address))
     }
 
     /// Hands an upload over to the leader, so that a forwarded command can refer to it.

@@ -372,6 +372,14 @@ impl LeaderClient {
         self.shared.view.current(now)
     }
 
+    /// Refreshes the list of the cache's proxies in the background, if it is old and a failover
+    /// would need it. That wakes a hibernating cache, so call this only while the cache is in use.
+    pub fn track_proxies(&self) {
+        if self.control().endpoint().needs_status() {
+            self.cached_status();
+        }
+    }
+
     /// Sends a best-effort notification to the proxy in the background.
     pub(crate) fn notify(&self, message: impl Future<Output = Result<(), Error>> + Send + 'static) {
         let Ok(permit) = self.shared.messages.clone().try_acquire_owned() else {

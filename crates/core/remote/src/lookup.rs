@@ -78,9 +78,7 @@ impl LeaderClient {
         range: &Range<u64>,
         needs_location: bool,
     ) -> Vec<Lookup> {
-        if self.control().endpoint().needs_status() {
-            self.cached_status();
-        }
+        self.track_proxies();
         let mut allowance = MAX_EARLY_BYTES;
         let (mut plans, mut requests) = (Vec::new(), Vec::new());
         for key in keys {

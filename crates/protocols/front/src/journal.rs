@@ -259,6 +259,11 @@ impl Journal {
         self.commands.len() - self.waiting
     }
 
+    /// Returns the total number of answered commands.
+    pub(crate) fn total_answered(&self) -> usize {
+        self.answered
+    }
+
     /// Returns the sequence number of the first unanswered command, if any.
     pub(crate) fn awaited(&self) -> Option<usize> {
         (self.unanswered() > 0).then_some(self.answered)

@@ -52,12 +52,14 @@ impl From<watch::Receiver<Option<LeaderClient>>> for LeadingProxy {
 
 impl LeadingProxy {
     /// Creates a handle that discovers the leader through `first`, which can be any proxy of the
-    /// pool. `reach` creates the client for an address.
+    /// pool. `reach` creates the client for an address. `tracker` is a client of `first` with a
+    /// failover wait, which finds the other proxies if `first` fails.
     pub fn search(
         first: Address,
+        tracker: LeaderClient,
         reach: impl Fn(Address) -> LeaderClient + Send + Sync + 'static,
     ) -> Self {
-        let (search, leads) = Search::begin(first, reach);
+        let (search, leads) = Search::begin(first, tracker, reach);
         Self {
             leads,
             search: Some(Arc::new(search)),
@@ -69,6 +71,13 @@ impl LeadingProxy {
         self.search.is_some()
     }
 
+    /// Records that the leader is replying, so that asking it for its proxies wakes no cache.
+    pub(crate) fn record_progress(&self) {
+        if let Some(search) = &self.search {
+            search.track_proxies();
+        }
+    }
+
     /// Opens a connection to the leader on behalf of the client at `peer`. Retries until a leader
     /// is reachable.
     ///
@@ -76,9 +85,22 @@ impl LeadingProxy {
     ///
     /// Fails if the leader rejects the client.
     pub(crate) async fn join(
-        mut self,
+        self,
         peer: &str,
     ) -> Result<(LeaderClient, ForwardedConnection), Error> {
+        let Some(search) = self.search.clone() else {
+            return self.connect(peer).await;
+        };
+        // A session without a connection has no watchdog that would notice a failover.
+        tokio::select! {
+            biased;
+            joined = self.connect(peer) => joined,
+            never = search.watch_for_successor(peer) => match never {},
+        }
+    }
+
+    /// Like [`Self::join`], but tries only the known leader and the configured address.
+    async fn connect(mut self, peer: &str) -> Result<(LeaderClient, ForwardedConnection), Error> {
         let mut backoff = BACKOFF;
         let mut next = None;
         loop {
@@ -91,7 +113,7 @@ impl LeadingProxy {
             match self.ask(&known, proxy.forward_client(peer)).await {
                 Ok(spoken) => {
                     if let Some(search) = search {
-                        search.found(&proxy);
+                        search.found(&proxy, &spoken.leader_id);
                     }
                     return Ok((proxy, spoken));
                 }

@@ -1,6 +1,10 @@
 //! Leader discovery for a standalone front. Any proxy of the pool redirects to the leader.
+//!
+//! The front asks its last leader and its configured address. Both may be the proxy that has failed,
+//! so it then searches the other proxies in the same way as a gateway or the library.
 
 use std::{
+    convert::Infallible,
     fmt,
     net::SocketAddr,
     time::{Duration, Instant},
@@ -24,8 +28,12 @@ pub(crate) struct Search {
     /// The configured address, which can be any proxy of the pool.
     first: Address,
     reach: Reach,
+    /// A client with a failover wait, which keeps track of the cache's proxies.
+    tracker: LeaderClient,
     /// The last known leader.
     leads: watch::Sender<Option<LeaderClient>>,
+    /// The term of that leader, once it has replied.
+    term: parking_lot::Mutex<Option<Bytes>>,
     /// The leader term that replied to the last probe, if any, and when that probe ended.
     probed: Mutex<Option<(Option<Bytes>, Instant)>>,
 }
@@ -34,6 +42,7 @@ impl Search {
     /// Starts with `first` as the assumed leader. The receiver observes each leader found.
     pub(crate) fn begin(
         first: Address,
+        tracker: LeaderClient,
         reach: impl Fn(Address) -> LeaderClient + Send + Sync + 'static,
     ) -> (Self, watch::Receiver<Option<LeaderClient>>) {
         let (leads, led) = watch::channel(Some(reach(first.clone())));
@@ -42,7 +51,9 @@ impl Search {
             Self {
                 first,
                 reach,
+                tracker,
                 leads,
+                term: parking_lot::Mutex::default(),
                 probed: Mutex::default(),
             },
             led,
@@ -78,21 +89,47 @@ impl Search {
         }
         let asking = [silent.clone(), self.any()].map(|it| Box::pin(self.ask(it, peer)));
         let answer = time::timeout(PROBE, select_ok(asking)).await;
-        let leading = answer
-            .ok()
-            .and_then(Result::ok)
-            .map(|((proxy, leading), _)| {
-                // One leader may have two addresses, and changing the address moves all sessions.
-                let known = self.leads.borrow();
-                if leading != run
-                    && known.as_ref().map(LeaderClient::address) == Some(silent.address())
-                {
-                    self.found(&proxy);
-                }
-                leading
-            });
+        let answer = match answer {
+            Ok(Ok((answer, _))) => Some(answer),
+            Ok(Err(_)) | Err(_) => Box::pin(self.ask_replicas(peer)).await,
+        };
+        let leading = answer.map(|(proxy, leading)| {
+            // One leader may have two addresses, and changing the address moves all sessions.
+            let known = self.leads.borrow();
+            // A session may have reached this term at its other address during the probe.
+            let is_new = leading != run && self.term.lock().as_ref() != Some(&leading);
+            if is_new && known.as_ref().map(LeaderClient::address) == Some(silent.address()) {
+                self.found(&proxy, &leading);
+            }
+            leading
+        });
         *probed = Some((leading.clone(), clock::now()));
         leading
+    }
+
+    /// Probes for a successor of the last known leader for as long as it is polled. Never returns.
+    pub(crate) async fn watch_for_successor(&self, peer: &str) -> Infallible {
+        loop {
+            let since = clock::now();
+            time::sleep(PROBE).await;
+            let known = self.leads.borrow();
+            let term = self.term.lock().clone();
+            if let Some((known, term)) = known.zip(term)
+                && self.tracker.knows_replicas()
+            {
+                Box::pin(self.probe(&known, &term, peer, since)).await;
+            }
+        }
+    }
+
+    /// Returns the leader and its term, if the other proxies of the cache know one.
+    async fn ask_replicas(&self, peer: &str) -> Option<(LeaderClient, Bytes)> {
+        if !self.tracker.knows_replicas() {
+            return None;
+        }
+        let address = self.tracker.find_serving_proxy(&self.first).await?;
+        let asking = self.ask((self.reach)(address), peer);
+        time::timeout(PROBE, asking).await.ok()?.ok()
     }
 
     /// Asks `proxy` for the leader and its term, following at most one redirect.
@@ -109,8 +146,15 @@ impl Search {
         Ok((proxy, spoken?.leader_id))
     }
 
-    /// Records `proxy` as the leader, which moves all sessions to it.
-    pub(crate) fn found(&self, proxy: &LeaderClient) {
+    /// Keeps the list of the cache's proxies current. Call this only when the leader has just replied.
+    pub(crate) fn track_proxies(&self) {
+        self.tracker.track_proxies();
+    }
+
+    /// Records `proxy` as the leader in `term`, which moves all sessions to it.
+    pub(crate) fn found(&self, proxy: &LeaderClient, term: &Bytes) {
+        *self.term.lock() = Some(term.clone());
+        self.track_proxies();
         self.leads.send_if_modified(|leads| {
             let is_new = leads.as_ref().map(LeaderClient::address) != Some(proxy.address());
             if is_new {

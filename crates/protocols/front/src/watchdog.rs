@@ -36,7 +36,11 @@ impl Watchdog<'_> {
     pub(crate) async fn until_stuck(&self, proxy: &LeaderClient, run: &Bytes) -> Duration {
         let (mut before, mut since) = (None, clock::now());
         loop {
+            let answered = self.journal.lock().total_answered();
             time::sleep(CHECK_INTERVAL).await;
+            if self.journal.lock().total_answered() != answered {
+                self.leader.record_progress();
+            }
             let awaited = self.journal.lock().awaited();
             // A subscriber sends nothing, and cannot tell a silent leader from a quiet channel.
             let is_subscriber = self.journal.lock().is_subscriber();

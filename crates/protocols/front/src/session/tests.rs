@@ -111,6 +111,12 @@ fn reach(address: Address) -> LeaderClient {
     LeaderClient::new(address, &options, None, Budget::new(1 << 20))
 }
 
+/// Returns the leader as a standalone front sees it, which knows no proxy but `proxy`.
+fn standalone(proxy: &FakeProxy) -> LeadingProxy {
+    let first = address(proxy.address());
+    LeadingProxy::search(first.clone(), reach(first), reach)
+}
+
 /// A client of a front.
 struct Client {
     socket: DuplexStream,
@@ -334,7 +340,7 @@ async fn command_times_out_when_no_leader_is_known() {
 #[tokio::test]
 async fn standalone_front_leaves_an_unresponsive_leader() {
     let proxy = FakeProxy::start().await;
-    let leader = LeadingProxy::search(address(proxy.address()), reach);
+    let leader = standalone(&proxy);
     let mut client = Client::connect_by(leader, None, SOON);
     let mut silent = proxy.accept("one").await;
     client.send("GET a\r\n").await;
@@ -417,7 +423,7 @@ async fn client_cache_is_invalidated_before_there_is_a_new_leader() {
 #[tokio::test]
 async fn idle_subscriber_leaves_an_unresponsive_leader() {
     let proxy = FakeProxy::start().await;
-    let leader = LeadingProxy::search(address(proxy.address()), reach);
+    let leader = standalone(&proxy);
     let _client = Client::connect_by(leader, None, SOON);
     let mut silent = proxy.accept("one").await;
     silent.describe(&["PSUBSCRIBE a*"]).await;
