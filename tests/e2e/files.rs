@@ -275,6 +275,29 @@ async fn files_accept_utf16_comments_and_any_unit() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bucket_that_inherits_a_loss_of_values_is_logged() {
+    let files = Scratch::new("inherited-policies");
+    let text = "* ttl=1h backup-after=never\nkept/* backup-after=1m";
+    let policies = write(&files, "policies", text);
+    let [port] = ports();
+    let cluster = Cluster::start(|up| {
+        small(up)
+            .env("INFINICACHE_S3_PORT", port)
+            .env("INFINICACHE_BUCKETS", "jobs,quota=1MiB\nkept,quota=1MiB")
+            .env("INFINICACHE_STORE", files.0.join("store").display())
+            .env("INFINICACHE_POLICY_FILE", policies.display())
+    })
+    .await;
+    for event in ["bucket_inherits_ttl", "bucket_inherits_no_backup"] {
+        let logged = until(event, async || {
+            Some(events(&cluster, event)).filter(|logged| !logged.is_empty())
+        })
+        .await;
+        assert!(logged.iter().all(|it| it["keys"] == "jobs/*"), "{logged:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn byte_order_mark_is_not_part_of_a_password() {
     let files = Scratch::new("password-files");
     let password = write(&files, "password", "\u{FEFF}hunter2\r\n");

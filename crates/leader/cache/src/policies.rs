@@ -23,7 +23,7 @@ use infinicache_wire::{pages::Record, transfers::OriginObject, write_back::Write
 use parking_lot::Mutex;
 use tracing::warn;
 
-use self::extra::ExtraPolicy;
+use self::extra::{ExtraPolicy, InheritedRisk};
 use crate::tier_options::{LastPolicies, TierOptions};
 
 /// The default `revalidate-after` in a bucket, whose clients download an object in many requests.
@@ -163,7 +163,33 @@ impl Policies {
                 warn!(event = "policy_warning", %file, line = line.number, warning, "check this policy");
             }
         }
-        Ok(lines.into_iter().map(|it| it.policy).collect())
+        let policies = Vec::from_iter(lines.into_iter().map(|it| it.policy));
+        self.warn_of_inherited_risks(&policies);
+        Ok(policies)
+    }
+
+    /// Logs each setting of a shorter prefix that can cost a bucket its values.
+    fn warn_of_inherited_risks(&self, from_file: &[KeyPolicy]) {
+        for extra in &self.extra {
+            for risk in extra.inherited_risks(from_file) {
+                match risk {
+                    InheritedRisk::Ttl(ttl) => warn!(
+                        event = "bucket_inherits_ttl",
+                        keys = extra.keys(),
+                        ?ttl,
+                        "a bucket's values expire by the ttl of a shorter prefix; add a line for \
+                         its keys to the policy file, without a ttl to keep them or with one to confirm it"
+                    ),
+                    InheritedRisk::NoBackup if self.has_store => warn!(
+                        event = "bucket_inherits_no_backup",
+                        keys = extra.keys(),
+                        "a bucket's values get no backup, because a shorter prefix has \
+                         backup-after=never; set backup-after for its keys in the policy file"
+                    ),
+                    InheritedRisk::NoBackup => {}
+                }
+            }
+        }
     }
 
     /// Checks that this cache's configuration supports a policy.

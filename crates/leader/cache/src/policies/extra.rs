@@ -17,6 +17,13 @@ pub(super) struct ExtraPolicy {
     settings: String,
 }
 
+/// A setting that a bucket inherits from a shorter prefix, and that can cost it its values.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum InheritedRisk {
+    Ttl(Duration),
+    NoBackup,
+}
+
 impl ExtraPolicy {
     /// Splits each line into its prefix and its settings, which are checked when they are merged.
     pub(super) fn parse_all(lines: &[String]) -> Result<Vec<Self>> {
@@ -53,6 +60,37 @@ impl ExtraPolicy {
             revalidate_after: outer.revalidate_after,
             ..KeyPolicy::default()
         })
+    }
+
+    /// Returns the settings that can cost this bucket its values, and that it gets only from a shorter
+    /// prefix of the file. Up to release 0.4.0, the flag's own line hid them.
+    pub(super) fn inherited_risks(&self, from_file: &[KeyPolicy]) -> Vec<InheritedRisk> {
+        let line = from_file.iter().find(|it| self.applies_to(it));
+        let Ok(own) = self.merge(line, |_| Ok(())) else {
+            return Vec::new();
+        };
+        // What an origin or an upstream has can be fetched again.
+        if own.origin.is_some() || self.prefix.starts_with("mirror/") {
+            return Vec::new();
+        }
+        let mut risks = Vec::new();
+        if line.is_none() && own.ttl.is_none() {
+            let ttl = self.inherited(from_file).and_then(|outer| outer.ttl);
+            risks.extend(ttl.map(InheritedRisk::Ttl));
+        }
+        let mut outer = from_file
+            .iter()
+            .filter(|it| it.covers(0, self.prefix.as_bytes()));
+        if own.backup_after.is_none() && outer.find_map(|it| it.backup_after) == Some(Duration::MAX)
+        {
+            risks.push(InheritedRisk::NoBackup);
+        }
+        risks
+    }
+
+    /// Returns the pattern of its keys, as a line of the file starts.
+    pub(super) fn keys(&self) -> String {
+        format!("{}*", self.prefix)
     }
 
     /// Returns this policy on top of `base`, if `check` accepts it. Errors name the flag.
@@ -123,6 +161,31 @@ mod tests {
         match merge_all(&policy::parse(file).unwrap(), &extras, |_| Ok(())) {
             Ok(all) => Vec::from_iter(all.iter().map(ToString::to_string)).join("; "),
             Err(error) => format!("{error:#}"),
+        }
+    }
+
+    #[test]
+    fn only_settings_that_a_bucket_does_not_state_are_risks() {
+        use InheritedRisk::{NoBackup, Ttl};
+
+        let hour = Duration::from_secs(3600);
+        let both = "* ttl=1h backup-after=never";
+        let quota = "b/* quota=1GiB";
+        for (file, flag, expected) in [
+            (both, quota, vec![Ttl(hour), NoBackup]),
+            (both, "b/* quota=1GiB ttl=1d", vec![NoBackup]),
+            (both, "b/* quota=1GiB evict=never", vec![NoBackup]),
+            (both, "b/* origin=s3://x/{key}", vec![]),
+            (both, "mirror/hub/* quota=1GiB", vec![]),
+            ("* ttl=1h\nb/*", quota, vec![]),
+            ("* backup-after=never\nb/*", quota, vec![NoBackup]),
+            ("* backup-after=never\nb* backup-after=1m", quota, vec![]),
+            ("b/* ttl=1h backup-after=never", quota, vec![]),
+            ("a/* ttl=1h backup-after=never", quota, vec![]),
+        ] {
+            let extras = ExtraPolicy::parse_all(&[flag.to_owned()]).unwrap();
+            let risks = extras[0].inherited_risks(&policy::parse(file).unwrap());
+            assert_eq!(risks, expected, "{file}; {flag}");
         }
     }
 
