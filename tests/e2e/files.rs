@@ -298,6 +298,19 @@ async fn bucket_that_inherits_a_loss_of_values_is_logged() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn class_without_nodes_is_logged() {
+    let files = Scratch::new("class-policies");
+    let policies = write(&files, "policies", "a/* class=dsik\nb/* class=memory");
+    let cluster =
+        Cluster::start(|up| small(up).env("INFINICACHE_POLICY_FILE", policies.display())).await;
+    let logged = until("the class is logged", async || {
+        Some(events(&cluster, "class_without_nodes")).filter(|logged| !logged.is_empty())
+    })
+    .await;
+    assert!(logged.iter().all(|it| it["class"] == "dsik"), "{logged:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn byte_order_mark_is_not_part_of_a_password() {
     let files = Scratch::new("password-files");
     let password = write(&files, "password", "\u{FEFF}hunter2\r\n");

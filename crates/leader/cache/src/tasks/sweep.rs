@@ -1,6 +1,7 @@
 //! Periodically visits every object, and backs it up, parks it or drops it when that is due.
 
 use std::{
+    collections::BTreeSet,
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -9,6 +10,7 @@ use infinicache_host::{stall_point, task};
 use infinicache_objects::Object;
 use infinicache_parking::{Backups, ParkingSweep};
 use infinicache_read_through::{UnreadLimits, UnreadSweep};
+use infinicache_wire::NodeClass;
 use tokio::time;
 use tracing::warn;
 
@@ -17,10 +19,12 @@ use crate::{cache::Cache, tier_options::TierOptions};
 /// Runs a round at regular intervals. Never returns.
 pub(crate) async fn run(cache: Cache, options: Arc<TierOptions>, backups: Option<Arc<Backups>>) {
     let mut was_overcommitted = false;
+    let mut missing_classes = BTreeSet::new();
     loop {
         let end = time::Instant::now() + cache.objects.catalog().sweep_interval();
         if cache.objects.check_open().is_ok() {
             was_overcommitted = check_kept(&cache, was_overcommitted);
+            missing_classes = check_classes(&cache, &missing_classes);
             stall_point("park").await;
             // This visits every object, so it must not run on a thread that serves clients.
             let (all, by) = (cache.clone(), options.clone());
@@ -54,6 +58,28 @@ fn check_kept(cache: &Cache, was_overcommitted: bool) -> bool {
         );
     }
     kept.is_overcommitted()
+}
+
+/// Returns the classes that policies name but no node has, and logs those that are not among `logged`.
+/// Any name is a valid class, so only the list of nodes can reveal a misspelt one.
+fn check_classes(cache: &Cache, logged: &BTreeSet<NodeClass>) -> BTreeSet<NodeClass> {
+    let existing = cache.features.nodes.list().classes();
+    let mut missing = BTreeSet::new();
+    for policy in cache.features.policies.all() {
+        if let Some(class) = policy.class
+            && !existing.contains_key(&class)
+            && missing.insert(class)
+            && !logged.contains(&class)
+        {
+            warn!(
+                event = "class_without_nodes",
+                %class,
+                prefix = policy.prefix,
+                "a policy, bucket or mirror names a class that has no nodes, and so has no effect; check its spelling"
+            );
+        }
+    }
+    missing
 }
 
 /// Drops and parks the objects that are due, and returns those that need a backup, most overdue first.
