@@ -7,6 +7,7 @@ origin, and could not tell a trainer's current step from a higher one that it ha
 from __future__ import annotations
 
 import errno
+import logging
 import time
 import warnings
 from collections.abc import Callable
@@ -26,6 +27,9 @@ T = TypeVar("T")
 POLL_INTERVAL = 0.2
 # A replica that loses this many steps in a row is too slow for the trainer's `keep`, or fails for another reason.
 _MAX_ATTEMPTS = 5
+_NO_STEP_ADVICE = "check the name; only a save with keep publishes one"
+
+_logger = logging.getLogger("infinicache")
 
 
 class Follower:
@@ -53,7 +57,7 @@ class Follower:
         try:
             if (record := self._request()) != self._record:
                 return record
-            reason = f"the last is {self._step()}" if record else "check the name; only a save with keep publishes one"
+            reason = f"the last is {self._step()}" if record else _NO_STEP_ADVICE
         except OSError as error:
             # An outage ends, and the next save replaces a lost object.
             if not isinstance(error, ConnectionError | TimeoutError) and error.errno != errno.EIO:
@@ -68,6 +72,8 @@ class Follower:
         if not record and self._may_lack_bucket:
             self._may_lack_bucket = False
             self._client.list_page(self._directory, limit=1)
+            if not self._record:
+                _logger.warning("waiting for the first step of %s: %s", self._directory, _NO_STEP_ADVICE)
         return record or self._record
 
     def _step(self) -> int:

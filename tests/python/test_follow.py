@@ -75,10 +75,11 @@ def test_waiting_costs_one_small_read_for_each_poll(client: Client, path: str) -
     assert requests == [".published", "listing", ".published"]
 
 
-def test_errors_say_why_there_is_no_step(cache: Cache, client: Client, path: str) -> None:
+def test_errors_say_why_there_is_no_step(cache: Cache, client: Client, path: str, caplog: Any) -> None:
     save(f"{path}/1", weights(1))
     with pytest.raises(TimeoutError, match="only a save with keep"):
         next(follow(path, timeout=0))
+    assert caplog.text.count("waiting for the first step") == 1
     with pytest.raises(FileNotFoundError):
         next(follow("no-such-bucket/run"))
     with pytest.raises(PermissionError):
@@ -219,6 +220,9 @@ def test_command_waits_for_a_step(cache: Cache, client: Client, path: str) -> No
         return ports.command("wait", *arguments, status=status, INFINICACHE_SERVERS=cache.url)
 
     assert "no new step" in command(path, "--timeout=300ms", status=6)
+    with subprocess.Popen([BINARY, "wait", path, "--server", cache.url], stderr=subprocess.PIPE) as early:
+        assert early.stderr and b"waiting for the first step" in early.stderr.readline()
+        early.kill()
     command("s3://no-such-bucket/run", status=3)
     command("hf://acme/model", status=2)
     publish(path, 7)

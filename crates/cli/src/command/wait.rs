@@ -63,7 +63,7 @@ impl Wait {
     ) -> Result<String> {
         let key = format!("{}/{PUBLISHED}", run.key.trim_end_matches('/'));
         let bucket = client.bucket(&run.bucket);
-        let mut may_lack_bucket = true;
+        let mut is_first_miss = true;
         loop {
             match bucket.get(key.trim_start_matches('/')).await {
                 Ok(record) => {
@@ -78,13 +78,17 @@ impl Wait {
                     *reason = format!("the last is {step}");
                 }
                 Err(error) if error.kind() == ErrorKind::NotFound => {
-                    if mem::take(&mut may_lack_bucket)
-                        && let Err(error) = bucket.list(&ListOptions::default().limit(1)).await
-                        && error.kind() == ErrorKind::NotFound
-                    {
-                        return Err(error.into());
-                    }
                     "check the name; only a save with keep publishes one".clone_into(reason);
+                    if mem::take(&mut is_first_miss) {
+                        if let Err(error) = bucket.list(&ListOptions::default().limit(1)).await
+                            && error.kind() == ErrorKind::NotFound
+                        {
+                            return Err(error.into());
+                        }
+                        exit::notice(format_args!(
+                            "waiting for the first step of {run}: {reason}"
+                        ));
+                    }
                 }
                 // An outage ends, and the next save replaces a lost object.
                 Err(error) if error.is_retryable() || error.kind() == ErrorKind::Lost => {
