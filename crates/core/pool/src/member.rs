@@ -58,6 +58,8 @@ pub struct Member {
     pub(crate) since: Instant,
     /// The highest version that it knows its previous leader to have removed, if it reported one.
     pub removed: Option<Version>,
+    /// True if its process had followed no leader when it joined, so that its counters were zero.
+    pub is_new_process: bool,
     /// The accounting of its memory.
     pub memory: MemberMemory,
     draining: AtomicBool,
@@ -93,6 +95,7 @@ impl Member {
                 epoch: hello.epoch,
                 counter,
             }),
+            is_new_process: hello.epoch == 0,
             memory: MemberMemory::new(hello.capacity, hello.memory),
             draining: AtomicBool::new(false),
             urgent: AtomicBool::new(false),

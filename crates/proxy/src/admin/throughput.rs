@@ -1,7 +1,10 @@
 //! Samples request and byte rates for the status page. Nodes count the bytes, so direct links are
 //! included.
 
-use std::{collections::BTreeMap, time::Instant};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Instant,
+};
 
 use infinicache_cache::Cache;
 use infinicache_host::{clock, watch};
@@ -25,6 +28,8 @@ struct CounterReading {
     flushed: u64,
     /// Bytes in and out.
     members: BTreeMap<MemberId, [u64; 2]>,
+    /// The members whose counters were zero when they joined.
+    new_processes: BTreeSet<MemberId>,
 }
 
 /// Appends a sample every [`ThroughputSample::SPAN`]. Never returns.
@@ -50,8 +55,9 @@ impl CounterReading {
         let usage = cache.usage();
         let mut mirrors = usage.collections;
         mirrors.retain(CollectionReport::is_mirror);
-        let members = nodes.members().all().into_iter();
-        let reports = members.map(|member| (member.id, member.report()));
+        let members = nodes.members().all();
+        let new_processes = members.iter().filter(|member| member.is_new_process);
+        let reports = members.iter().map(|member| (member.id, member.report()));
         let reported = reports.filter(|(_, report)| report.capacity_bytes > 0);
         Self {
             at: clock::now(),
@@ -70,17 +76,22 @@ impl CounterReading {
             members: reported
                 .map(|(id, it)| (id, [it.bytes_in, it.bytes_out]))
                 .collect(),
+            new_processes: new_processes.map(|member| member.id).collect(),
         }
     }
 
-    /// Returns the rates since `before`. A member counts from its second reading, because its
-    /// counters include what it served for previous leaders.
+    /// Returns the rates since `before`. A process that is not new counts from its second reading,
+    /// because its counters include what it served for previous leaders.
     fn since(&self, before: &Self) -> ThroughputSample {
         let seconds = (self.at - before.at).as_secs_f64();
         let rate = |count: u64| (count as f64 / seconds).round() as u64;
+        let previous = |id: &MemberId| {
+            let at_start = self.new_processes.contains(id).then_some([0, 0]);
+            before.members.get(id).copied().or(at_start)
+        };
         let [bytes_in, bytes_out] = [0, 1].map(|way| {
             let moved =
-                |(id, now): (_, &[u64; 2])| now[way].checked_sub(before.members.get(id)?[way]);
+                |(id, now): (&MemberId, &[u64; 2])| now[way].checked_sub(previous(id)?[way]);
             rate(self.members.iter().filter_map(moved).sum())
         });
         ThroughputSample {
@@ -110,6 +121,7 @@ mod tests {
             fetched: 0,
             flushed: 0,
             members: members.map(|(id, bytes)| (MemberId(id), bytes)).into(),
+            new_processes: [MemberId(4)].into(),
         };
         let before = reading(0, [(1, [9_000, 9_000]), (2, [100, 200])]);
         let sample = reading(1, [(2, [600, 1_200]), (3, [7_000, 7_000])]).since(&before);
@@ -118,5 +130,8 @@ mod tests {
             (sample.reads, sample.bytes_in, sample.bytes_out),
             (10, 100, 200)
         );
+        // A burst that wakes a node may be over by the first reading of that node.
+        let sample = reading(1, [(2, [100, 200]), (4, [500, 1_000])]).since(&before);
+        assert_eq!((sample.bytes_in, sample.bytes_out), (100, 200));
     }
 }
