@@ -1,6 +1,7 @@
 //! The table of members by ID, and helpers for sending them requests.
 
 use std::{
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
         atomic::{AtomicU32, Ordering::Relaxed},
@@ -14,6 +15,7 @@ use infinicache_host::{
     hash::{IdDashMap, dash_map},
 };
 use infinicache_wire::{InstanceId, MemberId, Reply, Request};
+use parking_lot::Mutex;
 use tokio::time;
 
 use super::member::Member;
@@ -30,6 +32,8 @@ const FAN_OUT_TIMEOUT: Duration = Duration::from_millis(250);
 pub struct Members {
     all: IdDashMap<MemberId, Arc<Member>>,
     last: AtomicU32,
+    /// The disk nodes among them, by the file system that they have reported.
+    by_file_system: Mutex<BTreeMap<u64, BTreeSet<MemberId>>>,
 }
 
 impl Members {
@@ -37,6 +41,7 @@ impl Members {
         Self {
             all: dash_map(),
             last: AtomicU32::new(0),
+            by_file_system: Mutex::default(),
         }
     }
 
@@ -50,7 +55,22 @@ impl Members {
     }
 
     pub(crate) fn remove(&self, id: MemberId) -> Option<Arc<Member>> {
-        self.all.remove(&id).map(|(_, member)| member)
+        let removed = self.all.remove(&id).map(|(_, member)| member);
+        self.by_file_system.lock().retain(|_, sharing| {
+            sharing.remove(&id);
+            !sharing.is_empty()
+        });
+        removed
+    }
+
+    /// Records that a member's disk is on `file_system`, and returns how many members share that.
+    pub(crate) fn record_file_system(&self, id: MemberId, file_system: u64) -> usize {
+        let mut by_file_system = self.by_file_system.lock();
+        // The reply to a ping may arrive after the member's removal, which would not be repeated.
+        if self.contains(id) {
+            by_file_system.entry(file_system).or_default().insert(id);
+        }
+        by_file_system.get(&file_system).map_or(1, BTreeSet::len)
     }
 
     /// Returns a member, whether or not it is connected.
@@ -144,5 +164,27 @@ impl Members {
             reply => Some(reply),
         };
         replies.into_iter().map(known).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_current_members_share_a_file_system() {
+        let members = Members::new();
+        let [first, second, other] = [1, 2, 3].map(MemberId);
+        for id in [first, second, other] {
+            members.insert(&Arc::new(Member::of(id)));
+        }
+        assert_eq!(members.record_file_system(first, 7), 1);
+        assert_eq!(members.record_file_system(other, 8), 1);
+        assert_eq!(members.record_file_system(second, 7), 2);
+        assert_eq!(members.record_file_system(first, 7), 2);
+
+        members.remove(second);
+        members.record_file_system(second, 7);
+        assert_eq!(members.record_file_system(first, 7), 1);
     }
 }

@@ -191,11 +191,7 @@ impl Pings {
         let Some(disk) = member.report().disk else {
             return;
         };
-        let members = self.members.all().into_iter();
-        let disks = members.filter_map(|other| other.report().disk);
-        let sharing = disks
-            .filter(|other| other.file_system == disk.file_system)
-            .count();
+        let sharing = self.members.record_file_system(member.id, disk.file_system);
         member
             .memory
             .set_capacity(disk.capacity(member.memory.configured(), sharing));
