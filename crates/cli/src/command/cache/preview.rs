@@ -95,6 +95,12 @@ impl Preview {
                 human::bytes(disk),
                 human::bytes(nodes.div_ceil(self.hosts.into()) * disk),
             );
+            if size.0 < 1 << 20 {
+                text += &format!(
+                    "warning:    --disks is only {} bytes: add a unit, as in 500GB\n",
+                    size.0
+                );
+            }
         }
         if on_host > self.host_memory.0 {
             text += "warning:    the nodes do not fit on these hosts: use more or larger ones\n";
@@ -128,5 +134,7 @@ mod tests {
         );
         preview.host_memory = ByteSize(8 << 30);
         assert!(preview.text().unwrap().contains("do not fit"));
+        preview.disks = Some(ByteSize(500));
+        assert!(preview.text().unwrap().contains("only 500 bytes"));
     }
 }
