@@ -3,7 +3,7 @@
 use std::{net::IpAddr, path::PathBuf, str::FromStr, sync::Arc, time::Duration};
 
 use anyhow::Context;
-use clap::Parser;
+use clap::{Parser, builder::RangedI64ValueParser};
 use infinicache_daemon::{ByteSize, SecretSource, memory, parse_duration};
 use infinicache_wire::footprint::NODE_OVERHEAD as OVERHEAD;
 pub use infinicache_wire::footprint::capacity_within;
@@ -88,7 +88,7 @@ pub struct Config {
         long,
         env = "INFINICACHE_KEEP_FREE_PERCENT",
         default_value_t = KEEP_FREE_PERCENT,
-        value_parser = clap::value_parser!(u8).range(0..100),
+        value_parser = keep_free_percent_parser(),
         value_name = "PERCENT"
     )]
     pub keep_free_percent: u8,
@@ -150,6 +150,11 @@ pub struct Config {
 
 /// The default share of a file system that disk nodes leave free. The kubelet evicts pods below 15 %.
 pub const KEEP_FREE_PERCENT: u8 = 20;
+
+/// Returns the parser of `--keep-free-percent`. A node that left 100 % free could store nothing.
+pub fn keep_free_percent_parser() -> RangedI64ValueParser<u8> {
+    clap::value_parser!(u8).range(0..100)
+}
 
 /// The port on which a node accepts direct connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use clap::{
 };
 use infinicache_daemon::{ByteSize, parse_duration};
 use infinicache_engine::Code;
-use infinicache_node::config::KEEP_FREE_PERCENT;
+use infinicache_node::config::{KEEP_FREE_PERCENT, keep_free_percent_parser};
 use infinicache_proxy::{
     check_preload_file,
     config::{GatewayOptions, TierOptions, TlsOptions},
@@ -121,7 +121,7 @@ pub struct Up {
         long,
         env = "INFINICACHE_KEEP_FREE_PERCENT",
         default_value_t = KEEP_FREE_PERCENT,
-        value_parser = clap::value_parser!(u8).range(0..100),
+        value_parser = keep_free_percent_parser(),
         value_name = "PERCENT"
     )]
     keep_free_percent: u8,
