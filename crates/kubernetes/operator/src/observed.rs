@@ -340,8 +340,11 @@ impl Observed {
         // The chunks of a node that is still handing over count as present.
         if has_parity && !pods().any(|pod| pod.terminating) {
             // The second pod of a rolling update takes nothing from the budget.
-            let is_alone =
-                |pod: &&ObservedPod| pods().filter(|other| other.node == pod.node).count() == 1;
+            let mut pods_by_node = BTreeMap::<_, usize>::new();
+            for pod in pods() {
+                *pods_by_node.entry(&pod.node).or_default() += 1;
+            }
+            let is_alone = |pod: &&ObservedPod| pods_by_node[&pod.node] == 1;
             pods()
                 .filter(|pod| pod.is_unschedulable())
                 .filter(is_alone)
