@@ -34,7 +34,7 @@ pub struct SourceTree {
     pub files: Vec<SourceFile>,
     /// The paths of the empty directories, each with a slash at its end.
     pub directories: Vec<Vec<u8>>,
-    /// What the upload makes obsolete.
+    /// The plan that finds the objects which the upload makes obsolete.
     pub plan: UploadPlan,
     /// One message for each entry that has no content to upload, such as a socket.
     pub skipped: Vec<String>,

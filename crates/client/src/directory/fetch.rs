@@ -23,7 +23,7 @@ use super::{
     options::{DirectoryOptions, Event},
     plan::{self, Goal, Plan},
     record::Record,
-    source::Source,
+    source::{Place, Source},
     tree::{Found, cannot},
     weights::Weights,
     workspace::{self, Attempt, Heartbeat, Workspace},
@@ -185,6 +185,7 @@ impl Source {
             earlier,
             adopted,
             may_remove: resolved.may_remove,
+            is_of_bucket: matches!(self.place(), Place::Bucket { .. }),
         };
         if !goal.adopted.is_empty() {
             goal = blocking(move || adoption::verify(&mut goal).map(|()| goal)).await?;

@@ -30,6 +30,8 @@ pub(super) struct Goal {
     pub(super) adopted: BTreeMap<String, Written>,
     /// False if a file that the source does not list may only have been evicted.
     pub(super) may_remove: bool,
+    /// True if the source is a bucket, to which the directory may be uploaded again.
+    pub(super) is_of_bucket: bool,
 }
 
 /// The difference between a destination and its goal.
@@ -138,7 +140,7 @@ impl Plan {
         plan.check_rivals(&mut survey)?;
         plan.check_retained(&survey)?;
         // An upload must know which of a bucket's files have been left out.
-        plan.has_new_patterns = plan.source.starts_with("infinicache://")
+        plan.has_new_patterns = goal.is_of_bucket
             && goal.patterns != Patterns::default()
             && plan.record.patterns.get(&plan.source) != Some(&goal.patterns);
         Ok(plan)
