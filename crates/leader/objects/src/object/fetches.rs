@@ -48,6 +48,12 @@ struct Lease {
     is_streamed: bool,
 }
 
+impl Lease {
+    fn has_expired(&self) -> bool {
+        self.until.is_some_and(|until| until <= clock::now())
+    }
+}
+
 /// Whether a reader can get a missing page from a download of the whole object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PassOutlook {
@@ -74,8 +80,7 @@ impl Fetches {
 
     /// Returns the leases, after dropping the expired ones.
     fn live(&mut self) -> &BTreeMap<u64, Lease> {
-        self.leases
-            .retain(|_, lease| lease.until.is_none_or(|until| clock::now() < until));
+        self.leases.retain(|_, lease| !lease.has_expired());
         &self.leases
     }
 
@@ -133,7 +138,7 @@ impl Fetches {
     /// Returns whether a lease has ended, or was not renewed in time.
     pub fn has_expired(&mut self, index: u64, number: u64) -> bool {
         self.own(index, number)
-            .is_none_or(|lease| lease.until.is_some_and(|until| until <= clock::now()))
+            .is_none_or(|lease| lease.has_expired())
     }
 
     /// Ends a lease. `is_stored` is `None` if its holder never tried to store the page.
