@@ -15,11 +15,20 @@ from harness import TIMEOUT
 CONTEXT = multiprocessing.get_context("forkserver")
 CONTEXT.set_forkserver_preload(["pytest", "s3fs", "torch._dynamo", "torch.distributed.checkpoint.state_dict"])
 
+# PyTorch 2.4 frees a group with the GIL held, and deadlocks if gloo's thread has yet to free the last broadcast.
+NEVER_FREED: list[Any] = []
+
 
 def _main(rendezvous: dict[str, Any], environment: dict[str, str], work: Callable[[], None]) -> None:
     os.environ.update(environment)
-    # In place of torchrun's variables, whose store would listen on all addresses.
-    dist.init_process_group = functools.partial(dist.init_process_group, **rendezvous)
+    original = dist.init_process_group
+
+    def init_process_group(*arguments: Any, **options: Any) -> None:
+        # In place of torchrun's variables, whose store would listen on all addresses.
+        original(*arguments, **rendezvous | options)
+        NEVER_FREED.append(dist.group.WORLD)
+
+    dist.init_process_group = init_process_group
     work()
 
 

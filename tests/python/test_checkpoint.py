@@ -168,14 +168,9 @@ def sharded(tensor: torch.Tensor, dimension: int) -> Any:
     return distribute_tensor(tensor, dist.init_device_mesh("cpu", (dist.get_world_size(),)), [Shard(dimension)])
 
 
-# PyTorch 2.4 frees a group with the GIL held, and deadlocks if gloo's thread has yet to free the last broadcast.
-NEVER_FREED: list[Any] = []
-
-
 def save_rows(path: str) -> None:
     _background.LOOKUP_TIMEOUT = 60
     dist.init_process_group("gloo")
-    NEVER_FREED.append(dist.group.WORLD)
     state = {"large": sharded(assorted()["large"], 0), "ones": torch.ones(8)}
     shard = sharded_tensor.Shard.from_tensor_and_offsets(torch.ones(2), [2 * dist.get_rank()], dist.get_rank())
     # The staging must copy FSDP1's kind of sharded tensor too.
@@ -195,7 +190,6 @@ def save_rows(path: str) -> None:
 
 def load_rows_and_columns(path: str) -> None:
     dist.init_process_group("gloo")
-    NEVER_FREED.append(dist.group.WORLD)
     expected = assorted()["large"]
     for dimension in 0, 1:
         state = {"large": sharded(torch.zeros_like(expected), dimension)}
