@@ -371,7 +371,8 @@ impl PinKeeper {
             && pool.may_gain_hosts()
             && clock::now() < deadline
         {
-            pool.expect_bytes(pin.name.as_bytes(), room);
+            // For all that must fit, or a small pin beside large quotas would start no node, and wait in vain.
+            pool.expect_bytes(pin.name.as_bytes(), needed);
             time::sleep(POLL_INTERVAL).await;
         }
         let free = pool.kept().room_bytes.saturating_sub(taken);

@@ -18,7 +18,7 @@ use std::{sync::Arc, time::Duration};
 
 use infinicache_engine::{Error, Holders};
 use infinicache_host::{clock, fail_point};
-use infinicache_objects::{Damage, HostCounts, Object, ObjectRef, Protection};
+use infinicache_objects::{Damage, HostCounts, Object, ObjectRef, Protection, WAKE_PERCENT};
 use infinicache_pool::Member;
 use infinicache_wire::NodeClass;
 use tokio::time;
@@ -130,7 +130,8 @@ async fn move_chunks(cache: &Maintenance, object: &Arc<Object>) -> Result<u64, E
         {
             return Ok(moved + object.stored_size());
         }
-        let route = match move_somewhere(cache, object, index, &source, target?).await {
+        let moving = async { move_somewhere(cache, object, index, &source, target?).await };
+        let route = match moving.await {
             Ok(Moved::Gone) => break,
             Ok(Moved::Copied) => "direct",
             Ok(_) => "relayed",
@@ -158,7 +159,7 @@ async fn move_somewhere(
     source: &Member,
     mut target: Arc<Member>,
 ) -> Result<Moved, Error> {
-    let mut avoided = Vec::from_iter((!source.is_draining()).then_some(source.node));
+    let mut avoided = Vec::new();
     let cause = if source.is_draining() {
         let was_used = object.reference_bit().is_set();
         Cause::Drain { was_used }
@@ -168,10 +169,13 @@ async fn move_somewhere(
     loop {
         // Placement would choose the same node again. It fails once none is left.
         avoided.push(target.node);
-        let targets = [(index, target)];
-        let moved = cache
-            .relocate(object, Destination::Members(&targets), cause)
-            .await;
+        let moved = if source.is_draining() || would_stay(cache, object, index, source, &target) {
+            let targets = [(index, target)];
+            let moving = cache.relocate(object, Destination::Members(&targets), cause);
+            moving.await
+        } else {
+            Err(Error::OutOfMemory("the chunk would move back".into()))
+        };
         let Err(Error::OutOfMemory(_)) = moved else {
             return moved;
         };
@@ -186,6 +190,30 @@ async fn move_somewhere(
         };
         target = next;
     }
+}
+
+/// Returns whether a chunk from a surplus `source` would stay on `target`. Rebalancing takes chunks off a node that is
+/// nearly full, and spreading off a crowded host, so the pool would shrink and grow again for ever.
+fn would_stay(
+    cache: &Maintenance,
+    object: &Object,
+    index: usize,
+    source: &Member,
+    target: &Member,
+) -> bool {
+    let used = target.memory.used() + object.footprint(index);
+    let survives_host = cache.chunks.host_losses(object) > Some(0);
+    used <= target.memory.planned() / 100 * WAKE_PERCENT
+        && (!survives_host || keeps_spread(cache, object, source, target))
+}
+
+/// Returns whether the host of `target` would have at most as many chunks of `object` as its parity, or else no more than
+/// it has now, once it has the one from `source`.
+fn keeps_spread(cache: &Maintenance, object: &Object, source: &Member, target: &Member) -> bool {
+    let holders = cache.holders(object);
+    let staying = holders.iter().flatten().filter(|it| !it.must_evacuate());
+    let hosts: HostCounts = staying.map(|member| member.host()).collect();
+    target.host() == source.host() || hosts.on(target.host()) < object.code().parity()
 }
 
 fn has_smaller_successor(cache: &Maintenance, source: &Member) -> bool {
@@ -216,12 +244,7 @@ async fn rewrite_instead(
     target: Option<&Member>,
 ) -> Result<bool, Error> {
     let code = object.code();
-    let hosts = staying_hosts(&cache.holders(object));
-    let is_safe = |target: &Member| {
-        !promise.survives_host
-            || target.host() == source.host()
-            || hosts.on(target.host()) < code.parity()
-    };
+    let is_safe = |target| !promise.survives_host || keeps_spread(cache, object, source, target);
     if target.is_some_and(is_safe) {
         return Ok(false);
     }
@@ -240,15 +263,6 @@ async fn rewrite_instead(
     Ok(rewritten
         .inspect_err(|error| debug!(?object, %error, "cannot re-encode an unflushed write"))
         .is_ok())
-}
-
-/// Counts the `holders` that keep their chunks.
-fn staying_hosts(holders: &[Option<Arc<Member>>]) -> HostCounts {
-    let staying = holders
-        .iter()
-        .flatten()
-        .filter(|member| !member.must_evacuate());
-    staying.map(|member| member.host()).collect()
 }
 
 /// Chooses the member that receives a chunk from `source`.
@@ -270,19 +284,14 @@ async fn target(
             .await;
     }
     // Look up the holders again: other chunks of the object may have just moved.
-    let holders = cache.holders(object);
-    let taken = taken_nodes(&holders);
-    let hosts = staying_hosts(&holders);
-    let parity = object.code().parity();
+    let taken = taken_nodes(&cache.holders(object));
     if let Some(successor) = availability.successor(source)
         && !taken.contains(&source.node)
-        && (successor.host() == source.host() || hosts.on(successor.host()) < parity)
+        && keeps_spread(cache, object, source, &successor)
     {
         return Ok(successor);
     }
-    // If the process keeps running, placing on its node would choose `source` again.
-    let avoided = (!source.is_draining()).then_some(source.node);
-    place(cache, object, source, avoided.as_slice()).await
+    place(cache, object, source, &[]).await
 }
 
 /// Chooses a member for a chunk from `source` on a node that has no other, and is not `avoided`.
@@ -294,10 +303,27 @@ async fn place(
 ) -> Result<Arc<Member>, Error> {
     let taken = taken_nodes(&cache.holders(object));
     let parity = object.code().parity();
-    let placed = cache
+    let mut avoided = avoided.to_vec();
+    if !source.is_draining() {
+        // A surplus node must be emptied onto those that stay. Otherwise two nodes would empty each other in turn.
+        let usable = cache.nodes.availability().usable_in(source.class);
+        let stays = |member: &Arc<Member>| !member.is_surplus() && member.memory.used() > 0;
+        let others = usable
+            .iter()
+            .filter(|it| !it.member.as_ref().is_some_and(stays));
+        avoided.extend(others.map(|it| it.node).chain([source.node]));
+    }
+    let placing = cache
         .placement
-        .place(source.class, 1, parity, &taken, avoided)
-        .await?;
+        .place(source.class, 1, parity, &taken, &avoided);
+    let placed = match placing.await {
+        Err(_) if !source.is_draining() => {
+            return Err(Error::OutOfMemory(
+                "no node that stays can take the chunk".into(),
+            ));
+        }
+        placed => placed?,
+    };
     let target = placed.into_iter().next();
     target.ok_or_else(|| Error::Unreachable("no node can take the chunk".into()))
 }

@@ -62,6 +62,8 @@ pub(crate) struct Settings {
     pub(crate) swarm: Swarm,
     pub(crate) replicas: usize,
     pub(crate) buckets: Vec<Bucket>,
+    /// The index of the bucket that gets most requests, if there is such a bucket.
+    pub(crate) favorite_bucket: usize,
     pub(crate) outage: Outage,
     pub(crate) page_bytes: u64,
     /// `None` for never.
@@ -96,6 +98,7 @@ impl Settings {
             features,
             replicas: if has_replicas { 2 } else { 1 },
             buckets: Vec::new(),
+            favorite_bucket: range(0, 8) as usize,
             outage,
             page_bytes: one_of(&[32 << 10, 128 << 10]),
             demote_after: one_of(&[Some(3_000), Some(3_000), Some(8_000), None]),
@@ -123,7 +126,7 @@ impl Settings {
             buckets.push(Bucket {
                 name,
                 content,
-                quota: has_quota.then(|| self.room() * range(15, 45) / 100),
+                quota: has_quota.then(|| self.room() * one_of(&[15, 30, 45, 95]) / 100),
                 class: has(Feature::Classes).then(|| one_of(&["memory", "disk"])),
                 ttl: has(Feature::Ttls).then(|| one_of(&[2_000, 15_000, 40_000])),
             });
@@ -191,9 +194,12 @@ impl Settings {
         flags
     }
 
-    /// Returns a random size. A few values of the largest fit in memory together, and in any quota.
+    /// Returns a random size. A few values of the largest fit in each class together.
     pub(crate) fn size(&self) -> usize {
-        let largest = (self.memory_room() / 8).min(400 << 10);
+        let mut largest = (self.memory_room() / 8).min(400 << 10);
+        if self.has(Feature::Disks) {
+            largest = largest.min(self.disk_room() / 6);
+        }
         let size = match range(0, 10) {
             0 | 1 => range(100, 3_000),
             2 => range(3_000, largest / 2),
@@ -240,7 +246,7 @@ fn draw_pool(features: &BTreeSet<Feature>, outage: Outage) -> Swarm {
     Swarm {
         disks,
         node_memory: one_of(&[1 << 20, 3 << 20]) / (memory_nodes - parity) as u64 * 3 / 2,
-        node_disk: one_of(&[1 << 20, 2 << 20, 12 << 20]) / disks.max(1) as u64,
+        node_disk: one_of(&[2 << 20, 3 << 20, 12 << 20]) / disks.max(1) as u64,
         hosts: if has(Feature::Hosts) { "abc" } else { "" },
         is_elastic: has(Feature::Growth),
         has_hot_cache: chance(20),

@@ -356,6 +356,11 @@ impl Commits {
             Some(before) if self.swap(before, &object) => None,
             Some(_) => return Err(Error::NoWrite),
         };
+        if object.counts_for_quotas() {
+            // The catalog counts it now. The commit may still wait for the store, and a quota would meanwhile refuse or evict
+            // for the same bytes twice.
+            write.state().incoming.clear();
+        }
         object.claim_extents();
         if commit_record.rewrites.is_none() && object.is_from_client() {
             self.writes.metrics.traffic.record_write();

@@ -48,6 +48,13 @@ pub(super) async fn check(workload: &Workload) -> Outcome {
     until_moves_end(world).await?;
     check_idle_cache(workload).await?;
     check_listings(workload).await?;
+    // A fetch that has begun stores its pages after a flush, and both a read and a pin can leave one running.
+    if workload.pin().await?.is_some() {
+        let leader = workload.leader().await?;
+        let removed = leader.change_pins(Vec::clear).await;
+        removed.map_err(|error| error.to_string())?;
+    }
+    pause(3_000, 3_001).await;
     send(world, &[b"FLUSHALL"]).await?;
     eventually(|| async {
         let (report, metrics) = (report(world).await?, metrics(world).await?);

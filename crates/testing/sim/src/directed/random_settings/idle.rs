@@ -30,7 +30,6 @@ pub(super) async fn check(workload: &Workload) -> Outcome {
     let world = &workload.world;
     until_flushed(workload).await?;
     let pin = settled_pin(workload).await?;
-    workload.update_room().await?;
     pause(WRITES_END, WRITES_END + 1).await;
 
     let began = now();
@@ -76,6 +75,7 @@ async fn settled_pin(workload: &Workload) -> Outcome<Option<PinState>> {
     let settings = &workload.settings;
     eventually(|| async {
         let state = workload.pin().await?;
+        workload.update_room().await?;
         let keys = workload.keys(PINNED);
         let ledger = workload.ledger();
         let sizes = keys.iter().flat_map(|key| &ledger.keys[key].value);
@@ -83,12 +83,13 @@ async fn settled_pin(workload: &Workload) -> Outcome<Option<PinState>> {
         let kept = settings.buckets.iter();
         let kept = kept.filter(|bucket| bucket.content == Content::KeptValues);
         let reserved: u64 = kept.filter_map(|bucket| bucket.quota).sum();
-        let exceeds_quota = ledger.has_exceeded_quota(MODELS, 0);
+        // A refusal is final, and the cache has stated less room while it lacked nodes.
+        let lacks_room = ledger.has_exceeded_quota(MODELS, 0)
+            || needed + reserved > ledger.room
+            || ledger.has_failed;
         match state {
             None | Some(PinState::Cached) => Ok(state),
-            Some(PinState::NoRoom(_)) if exceeds_quota || needed + reserved > ledger.room => {
-                Ok(state)
-            }
+            Some(PinState::NoRoom(_)) if lacks_room => Ok(state),
             // It does not displace recently used values.
             Some(PinState::Failed(_)) if ledger.values_exceeded_at.is_some() => Ok(state),
             Some(state) => Err(format!("the pin fits, but is {state:?}")),
@@ -141,9 +142,10 @@ fn check_eviction(workload: &Workload, eviction: &Eviction) -> Outcome {
             "the small value {moved_key} has displaced {victim_key}"
         ));
     }
-    // Otherwise the order of use is not the order of eviction: a full cache rejects scans, a new leader knows no reads,
+    // Otherwise the order of use is not the order of eviction: a full cache or class rejects scans, a new leader knows no reads,
     // the hot cache hides them, pins are fetched without them, and earlier writes go first.
     let is_order_known = !ledger.was_full
+        && settings.buckets.iter().all(|it| it.class != Some("disk"))
         && !ledger.has_failed
         && !settings.swarm.has_hot_cache
         && !moved.is_kept

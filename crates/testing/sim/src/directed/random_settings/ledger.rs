@@ -10,6 +10,7 @@ use infinicache_wire::footprint;
 
 use crate::{
     history::{Millis, now},
+    scenario::Feature,
     settings::{Content, Settings},
 };
 
@@ -43,6 +44,8 @@ pub(super) struct Ledger {
     pub(super) room: u64,
     /// When the content that can displace a value last exceeded the room.
     pub(super) values_exceeded_at: Option<Millis>,
+    /// When the content that is never evicted last did.
+    pub(super) kept_exceeded_at: Option<Millis>,
     /// When each bucket last exceeded its quota.
     quotas_exceeded_at: BTreeMap<&'static str, Millis>,
     /// True if all content together has ever exceeded the room or a quota.
@@ -118,21 +121,35 @@ impl Ledger {
 
     /// Records what is exceeded now. Call it after the content has grown, and before it shrinks.
     pub(super) fn record_pressure(&mut self, settings: &Settings) {
+        // The room is stated for pins and `evict=never`. Anything else may get whole copies while a host is nearly full.
+        let code = settings.code();
+        let usable = |room: u64| {
+            if settings.has(Feature::Hosts) {
+                room * code.width() as u64 / (code.data() * (code.parity() + 1)) as u64
+            } else {
+                room
+            }
+        };
         let all = self.taken(settings, |_, _| true);
-        self.was_full |= all > self.room;
-        self.were_disks_full |= settings.swarm.disks > 0 && all > settings.disk_room();
-        // A write with `class=disk` evicts there, however empty the memory is.
-        let writes_to_disks = settings.buckets.iter().any(|it| it.class == Some("disk"));
+        self.was_full |= all > usable(self.room);
+        self.were_disks_full |= settings.swarm.disks > 0 && all > usable(settings.disk_room());
         let mut room = self.room;
-        if writes_to_disks {
+        // A write with `class=disk` evicts there, however empty the memory is.
+        if settings.buckets.iter().any(|it| it.class == Some("disk")) {
             room = room.min(settings.disk_room());
         }
         // A write evicts if the disks take nothing for a while.
         if self.is_failing {
             room = room.min(settings.memory_room());
         }
-        if self.taken_from_values(settings) > room {
+        if self.taken_from_values(settings) > usable(room) {
             self.values_exceeded_at = Some(now());
+        }
+        let kept = self.taken(settings, |content, entry| {
+            content == Some(Content::KeptValues) || entry.is_kept
+        });
+        if kept > self.room {
+            self.kept_exceeded_at = Some(now());
         }
         for bucket in &settings.buckets {
             if bucket

@@ -128,7 +128,12 @@ impl Workload {
         if let Some(file) = pick(&self.files).filter(|_| chance(25)) {
             return self.read_file(file).await;
         }
-        let bucket = one_of(&self.settings.buckets);
+        let buckets = &self.settings.buckets;
+        let favorite = buckets.get(self.settings.favorite_bucket);
+        let bucket = favorite
+            .filter(|_| chance(70))
+            .cloned()
+            .unwrap_or_else(|| one_of(buckets));
         let prefix = match bucket.content {
             Content::Origin => format!("{MODELS}/"),
             _ => format!("{}/{client}-", bucket.name),
@@ -185,9 +190,14 @@ impl Workload {
             return;
         };
         self.world.count("refused write");
-        // The quota of a bucket with `evict=never` is promised whatever else is written.
-        let lacks_room = ledger.has_exceeded_quota(bucket.name, began)
-            || bucket.content == Content::Values && ledger.values_exceeded_at >= Some(began);
+        // Room for `evict=never` is promised whatever else is written, and a write-back bucket can write through.
+        let exceeded_at = match bucket.content {
+            Content::Values => ledger.values_exceeded_at,
+            Content::KeptValues => ledger.kept_exceeded_at,
+            Content::Origin | Content::WriteBack => None,
+        };
+        let lacks_room =
+            ledger.has_exceeded_quota(bucket.name, began) || exceeded_at >= Some(began);
         if !ledger.is_failing && !lacks_room {
             self.world
                 .violation(format!("{key} fits, but was refused: {error}"));
