@@ -56,17 +56,24 @@ impl AwakeHosts {
             if hosts.all.hosts() == 0 && hosts.members().next().is_some() {
                 return hosts;
             }
+            // The pool's growth wakes memory nodes as they are needed. Nothing else wakes the second disk node of a
+            // full host, so values would be evicted while it is empty.
+            let counted = if class.is_memory() {
+                &hosts.all
+            } else {
+                &hosts.with_space
+            };
             let may_help = |it: &&Usable| {
                 it.member.is_none()
                     && !it.doubtful
                     && !tried.contains(&it.node)
-                    && hosts.all.on(HostId::of(&it.site.host)) < code.parity()
+                    && counted.on(HostId::of(&it.site.host)) < code.parity()
             };
             let mut sleeping: Vec<_> = hosts.usable.iter().filter(may_help).collect();
             sleeping.sort_by_key(|it| !it.waking);
-            sleeping.truncate(code.width().saturating_sub(hosts.all.width(code.parity())));
+            sleeping.truncate(code.width().saturating_sub(counted.width(code.parity())));
             let now = clock::now();
-            let must_wait = hosts.code(code).is_none() || hosts.members().count() < code.width();
+            let must_wait = counted.surviving_code(code).is_none() || hosts.members().count() < code.width();
             let until = if must_wait { deadline } else { now };
             let ensure = |it: &&Usable| nodes.availability().ensure(it.node, until);
             join_all(sleeping.iter().map(ensure)).await;

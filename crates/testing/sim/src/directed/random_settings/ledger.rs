@@ -125,7 +125,7 @@ impl Ledger {
         let code = settings.code();
         let usable = |room: u64| {
             if settings.has(Feature::Hosts) {
-                room * code.width() as u64 / (code.data() * (code.parity() + 1)) as u64
+                room / (code.data() * (code.parity() + 1)) as u64 * code.width() as u64
             } else {
                 room
             }
