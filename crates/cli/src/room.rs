@@ -3,8 +3,8 @@
 use anyhow::{Result, bail};
 use infinicache_daemon::ByteSize;
 use infinicache_engine::Error;
+use infinicache_policy::kept::RoomAdvice;
 use infinicache_remote::ProxySet;
-use infinicache_tiers::kept::RoomAdvice;
 
 use crate::{connect::Servers, human, name, origins::Origins};
 

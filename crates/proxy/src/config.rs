@@ -16,7 +16,7 @@ use infinicache_host::backoff::Backoff;
 use infinicache_platform::Discovery;
 use infinicache_pool::NodeAddress;
 pub use infinicache_redis::{AccessOptions, TlsOptions};
-use infinicache_tiers::TierMetrics;
+use infinicache_store::StoreMetrics;
 use infinicache_wire::ports::Ports;
 use tokio::time;
 use tracing::warn;
@@ -342,7 +342,7 @@ impl Config {
         let code = self.requested_code()?;
         self.secret.load()?;
         self.last_good.restore(&self.access, &self.tiers, code);
-        Policies::load(&self.tiers, code, &TierMetrics::default())?;
+        Policies::load(&self.tiers, code, &StoreMetrics::default())?;
         let requires_login = self.access.password_file.is_some() || self.access.acl_file.is_some();
         self.gateway.check(requires_login)?;
         self.access.load().map(drop)
@@ -358,7 +358,7 @@ impl Config {
     /// Fails if a file has never been valid.
     pub fn follow_files(
         &self,
-        metrics: &TierMetrics,
+        metrics: &StoreMetrics,
     ) -> anyhow::Result<(Arc<Policies>, impl Future<Output = ()> + Send + use<>)> {
         let users = self.access.load()?.follow(|_| ());
         let code = Code::new(self.data, self.parity)?;

@@ -19,7 +19,7 @@ use infinicache_erasure::Code;
 use infinicache_redis::{AccessOptions, TlsOptions};
 use infinicache_s3::S3Options;
 use infinicache_socket::tls::{ServerIdentity, TlsServer};
-use infinicache_tiers::TierMetrics;
+use infinicache_store::StoreMetrics;
 use tracing::{info, warn};
 
 const USERS: &str = "users";
@@ -54,7 +54,7 @@ impl LastGoodDir {
         if let Some(copy) = self.copy(POLICIES) {
             let mut tiers = tiers.clone();
             tiers.policy_file = Some(copy);
-            let _ = Policies::load(&tiers, code, &TierMetrics::default());
+            let _ = Policies::load(&tiers, code, &StoreMetrics::default());
         }
     }
 
@@ -219,7 +219,7 @@ impl LastGoodWriter {
                 self.requires_password = !access.accounts.default_account().needs_no_password();
             }
             Kind::Policies => {
-                Policies::load(&self.tiers, self.code, &TierMetrics::default())?.refresh()?;
+                Policies::load(&self.tiers, self.code, &StoreMetrics::default())?.refresh()?;
             }
             Kind::Tls => drop(self.tls.load()?),
             Kind::S3Keys => self.s3.check_changed_keys()?,

@@ -24,7 +24,7 @@ use infinicache_redis::{Access, LeaderSlot, Metrics as RedisMetrics, Server, Ser
 use infinicache_socket::{
     Keepalive, Listener, client_listener::ClientListener, local::LocalListener,
 };
-use infinicache_tiers::TierMetrics;
+use infinicache_store::StoreMetrics;
 use infinicache_wire::Secret;
 use tokio::time;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -89,10 +89,10 @@ async fn serve(
     let access = config.access.load()?;
     let max_connections = connection_limit::max_connections(&config, files::limit());
 
-    let tier_metrics = term.as_ref().map(|it| it.tier_metrics.clone());
-    let tier_metrics = tier_metrics.unwrap_or_default();
+    let store_metrics = term.as_ref().map(|it| it.store_metrics.clone());
+    let store_metrics = store_metrics.unwrap_or_default();
     let (nodes, cache, node_listener) =
-        bind_pool(&config, code, &secret, term.as_ref(), &tier_metrics).await?;
+        bind_pool(&config, code, &secret, term.as_ref(), &store_metrics).await?;
     if let Some(timeouts) = settings::prepare_timeouts(&config, term.is_some()) {
         cache.prepare_recovery(config.nodes.len(), timeouts);
     }
@@ -133,7 +133,7 @@ async fn serve(
     tasks.spawn(pin_keeper.run().boxed());
     // A replica runs the gateway itself, in any role.
     if term.is_none() && config.gateway.is_enabled() {
-        let (policies, files) = config.follow_files(&tier_metrics)?;
+        let (policies, files) = config.follow_files(&store_metrics)?;
         tasks.spawn(files);
         let gateway = ProxyGateway::of_single(&config, &ports, &cache, &secret, policies)?;
         let gateway = gateway.create(mem::take(&mut ports.gateway))?;
@@ -206,7 +206,7 @@ async fn bind_pool(
     code: Code,
     secret: &Secret,
     term: Option<&Term>,
-    metrics: &TierMetrics,
+    metrics: &StoreMetrics,
 ) -> anyhow::Result<(Nodes, Cache, Listener)> {
     let witness = term.map(|it| it.witness.clone());
     // This port is bound only while the proxy leads or is a candidate.

@@ -68,6 +68,16 @@ const MOVED_LATER: Moves = &[
     ("infinicache_s3::staging", "infinicache_s3::writes::staging"),
 ];
 
+/// Applies after [`MOVED_LATER`]. These moved after 0.5.
+#[rustfmt::skip]
+const MOVED_LAST: Moves = &[
+    ("infinicache_parking::demotion", "infinicache_maintenance::classes::demotion"),
+    ("infinicache_parking::promotion", "infinicache_maintenance::classes::promotion"),
+    ("infinicache_parking::settling", "infinicache_maintenance::classes::settling"),
+    ("infinicache_tiers", "infinicache_store"),
+    ("infinicache_transfers::migration", "infinicache_maintenance::relocation::rewrite"),
+];
+
 /// One directive of a filter: `target[span{field=value}]=level`.
 #[derive(Clone, Copy)]
 struct Directive<'a> {
@@ -99,7 +109,10 @@ impl<'a> Directive<'a> {
 ///
 /// The most specific directive still wins, and one that uses a current name is never overridden.
 pub(crate) fn expand(filter: &str) -> String {
-    follow(MOVED_LATER, &follow(MOVED, filter))
+    let moves = [MOVED, MOVED_LATER, MOVED_LAST];
+    moves
+        .iter()
+        .fold(filter.into(), |filter, moves| follow(moves, &filter))
 }
 
 fn follow(moves: Moves, filter: &str) -> String {
@@ -195,8 +208,8 @@ mod tests {
         }
 
         #[test]
-        fn modules_of_the_former_cache_crate_log_as_before(
-            (old, new) in prop::sample::select(MOVED_LATER),
+        fn modules_that_moved_later_log_as_before(
+            (old, new) in prop::sample::select([MOVED_LATER, MOVED_LAST].concat()),
             is_on in any::<bool>(),
         ) {
             let filter = if is_on { format!("off,{old}=debug") } else { format!("debug,{old}=off") };

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use infinicache_daemon::ByteSize;
 use infinicache_engine::Code;
 use infinicache_node::config::ample_memory_for_disk;
-use infinicache_tiers::kept;
+use infinicache_policy::kept;
 use infinicache_wire::NodeClass;
 
 use crate::launcher::Launcher;

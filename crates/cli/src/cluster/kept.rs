@@ -3,7 +3,8 @@
 use anyhow::{Result, ensure};
 use infinicache_cache::Policies;
 use infinicache_engine::Code;
-use infinicache_tiers::{TierMetrics, kept::room};
+use infinicache_policy::kept::room;
+use infinicache_store::StoreMetrics;
 
 use super::plan::Plan;
 use crate::{exit::ExitReason, human};
@@ -11,7 +12,7 @@ use crate::{exit::ExitReason, human};
 pub(super) fn check(plan: &Plan) -> Result<()> {
     let code = Code::new(plan.data, plan.parity)?;
     // The proxy reports an invalid policy file.
-    let policies = Policies::load(&plan.tiers, code, &TierMetrics::default());
+    let policies = Policies::load(&plan.tiers, code, &StoreMetrics::default());
     let reserved = policies.map_or(0, |it| it.reserved_bytes());
     let classes = plan.classes.iter().map(|it| (it.nodes, it.size));
     let classes = classes.chain([(plan.nodes, plan.memory)]);

@@ -13,7 +13,8 @@ use anyhow::{Result, ensure};
 use infinicache_cache::Policies;
 use infinicache_engine::Code;
 use infinicache_origin::unescape_path;
-use infinicache_tiers::{TierMetrics, policy::KeyPolicy};
+use infinicache_policy::KeyPolicy;
+use infinicache_store::StoreMetrics;
 use tokio::{net::lookup_host, time};
 use url::Url;
 
@@ -39,7 +40,7 @@ pub(super) async fn check(plan: &Plan, replicas: &[Replica]) -> Result<()> {
     let policies = Policies::load(
         &plan.tiers,
         Code::new(plan.data, plan.parity)?,
-        &TierMetrics::default(),
+        &StoreMetrics::default(),
     )?
     .all();
     let store = plan

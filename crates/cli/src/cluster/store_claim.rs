@@ -8,7 +8,7 @@ use std::{cell::OnceCell, convert::Infallible, future::pending, time::Duration};
 
 use anyhow::{Context, Result};
 use infinicache_host::backoff::Backoff;
-use infinicache_tiers::{Bucket, Provider, TierError};
+use infinicache_store::{Bucket, Provider, StoreError};
 use tokio::time;
 use tracing::warn;
 
@@ -101,7 +101,7 @@ impl StoreClaim {
 }
 
 /// Creates the next claim. Returns `None` if its name was taken first.
-async fn claim_next(store: &Provider) -> Result<Option<u64>, TierError> {
+async fn claim_next(store: &Provider) -> Result<Option<u64>, StoreError> {
     let claims = store.list(FOLDER).await?;
     let numbers = claims
         .iter()

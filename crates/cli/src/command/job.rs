@@ -10,7 +10,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
 use infinicache_daemon::{ByteSize, parse_duration};
-use infinicache_tiers::job::{self, Bottleneck, JobHints};
+use infinicache_policy::job::{self, Bottleneck, JobHints};
 
 use crate::exit;
 

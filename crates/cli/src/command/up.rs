@@ -10,12 +10,12 @@ use clap::{
 use infinicache_daemon::{ByteSize, parse_duration};
 use infinicache_engine::Code;
 use infinicache_node::config::{KEEP_FREE_PERCENT, keep_free_percent_parser};
+use infinicache_policy::kept;
 use infinicache_proxy::{
     check_preload_file,
     config::{GatewayOptions, TierOptions, TlsOptions},
     config_file::ConfigFile,
 };
-use infinicache_tiers::kept;
 use infinicache_wire::{NodeClass, Secret};
 use tokio::runtime::Builder;
 

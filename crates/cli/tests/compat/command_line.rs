@@ -5,9 +5,9 @@ use std::{fs, iter};
 use clap::{Arg, ArgAction, Args, Command, CommandFactory, Parser};
 use infinicache::command::Cli;
 use infinicache_mirror::MirrorSpec;
+use infinicache_policy::KeyPolicy;
 use infinicache_proxy::{config_file::file_flags, replica::ReplicaOptions};
 use infinicache_s3::BucketSpec;
-use infinicache_tiers::policy::KeyPolicy;
 
 use crate::release::{self, Items, Release};
 

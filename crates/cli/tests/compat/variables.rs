@@ -5,7 +5,7 @@ use std::{env, fs};
 use infinicache_client::BucketClient;
 use infinicache_daemon::telemetry;
 use infinicache_operator::events::{self, CacheEvent};
-use infinicache_tiers::Provider;
+use infinicache_store::Provider;
 use redis::AsyncCommands;
 use serde_json::json;
 use tempfile::TempDir;

@@ -6,7 +6,7 @@ pub mod disks;
 
 use infinicache_erasure::Code;
 use infinicache_node::config::limit_for;
-use infinicache_tiers::kept;
+use infinicache_policy::kept;
 use kube::ResourceExt;
 use serde_json::{Value, json};
 

@@ -18,7 +18,7 @@ use infinicache_pages::Pages;
 use infinicache_parking::Parking;
 use infinicache_pool::Nodes;
 use infinicache_read_through::{OriginOwner, ReadThrough, ReadThroughParts, RemoteLeases};
-use infinicache_tiers::{Log, TierMetrics};
+use infinicache_store::{Log, StoreMetrics};
 use infinicache_transfers::{Pace, Transfers};
 use infinicache_wire::control::ProxyStatus;
 use infinicache_write_back::{Backlogs, WriteBack};
@@ -60,7 +60,7 @@ pub struct Settings {
     /// The log of the backing store, if there is one.
     pub log: Option<Arc<Log>>,
     /// The metrics that `log` and the origins of `policies` count their requests in.
-    pub tier_metrics: TierMetrics,
+    pub store_metrics: StoreMetrics,
     /// The limit on memory for values in transit.
     pub buffer_bytes: usize,
 }
@@ -144,7 +144,7 @@ impl Cache {
             &parts,
             pace,
             pages.clone(),
-            settings.tier_metrics,
+            settings.store_metrics,
         );
         let read_through_parts = ReadThroughParts {
             owner: &origins,

@@ -14,11 +14,9 @@ use infinicache_erasure::Code;
 use infinicache_objects::{KeyPolicies, PolicyDefaults, Prefix};
 use infinicache_origin::{KeyOrigins, Origin, OriginOptions, Origins};
 use infinicache_pages::{Body, OpenRange};
+use infinicache_policy::KeyPolicy;
 use infinicache_read_through::{Collection, OriginSource, Sources};
-use infinicache_tiers::{
-    TierMetrics,
-    policy::{self, KeyPolicy},
-};
+use infinicache_store::StoreMetrics;
 use infinicache_wire::{pages::Record, transfers::OriginObject, write_back::WriteBackOptions};
 use parking_lot::Mutex;
 use tracing::warn;
@@ -59,7 +57,7 @@ impl Policies {
     pub fn load(
         options: &TierOptions,
         code: Code,
-        metrics: &TierMetrics,
+        metrics: &StoreMetrics,
     ) -> anyhow::Result<Arc<Self>> {
         let policies = Self {
             file: options.policy_file.clone(),
@@ -140,7 +138,7 @@ impl Policies {
         text: &[u8],
         had_policies: bool,
     ) -> anyhow::Result<Vec<KeyPolicy>> {
-        let lines = policy::parse_lines(&String::from_utf8_lossy(text))?;
+        let lines = infinicache_policy::parse_lines(&String::from_utf8_lossy(text))?;
         // A rewrite that has failed or is in progress must not remove quotas.
         ensure!(
             !lines.is_empty() || !had_policies,
@@ -331,7 +329,7 @@ mod tests {
         ] {
             fs::write(&file, text).unwrap();
             let loaded =
-                Policies::load(&options, Code::new(2, 1).unwrap(), &TierMetrics::default());
+                Policies::load(&options, Code::new(2, 1).unwrap(), &StoreMetrics::default());
             assert_eq!(loaded.ok().map(|it| it.all().len()), count);
         }
         fs::remove_file(file).unwrap();
@@ -346,7 +344,14 @@ mod tests {
         let file = "* class=disk code=copies unit-min=64KiB keep-unread=7d backup-after=1s park-after=2s ttl=1h\n\
             a/* keep-unread=1h\nb/* class=memory";
         let flags = ExtraPolicy::parse_all(&["m/* quota=1GiB".into()]).unwrap();
-        keys.replace(extra::merge_all(&policy::parse(file).unwrap(), &flags, |_| Ok(())).unwrap());
+        keys.replace(
+            extra::merge_all(
+                &infinicache_policy::parse(file).unwrap(),
+                &flags,
+                |_| Ok(()),
+            )
+            .unwrap(),
+        );
         let describe = |key: &[u8]| {
             let policy = KeyPolicy {
                 class: keys.of(key, |it| it.class),

@@ -578,7 +578,7 @@ mod tests {
             log: of.log.clone(),
             buffer_bytes: of.buffer_bytes,
             policies: Arc::default(),
-            tier_metrics: Default::default(),
+            store_metrics: Default::default(),
         };
         let cache = Cache::new(settings, pool.nodes.clone());
         let (epoch, sequence, index) = (1, 2, 0);

@@ -6,7 +6,7 @@
 use infinicache_erasure::{Code, Geometry};
 use infinicache_membership::label;
 use infinicache_objects::{Database, Objects, within};
-use infinicache_tiers::kept::{FREE_OVERHEAD_PERCENT, without_parity};
+use infinicache_policy::kept::{FREE_OVERHEAD_PERCENT, without_parity};
 use infinicache_wire::footprint;
 
 use crate::cache::Cache;

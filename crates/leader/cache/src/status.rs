@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use infinicache_daemon::register_metrics;
 use infinicache_engine::HotCacheStats;
 use infinicache_objects::{Closed, Database, KeyCount, Prefix, TenantUsage};
-use infinicache_tiers::policy::KeyPolicy;
+use infinicache_policy::KeyPolicy;
 use infinicache_transfers::Rate;
 use infinicache_wire::{
     NodeClass,

@@ -8,11 +8,9 @@ use infinicache_daemon::{ByteSize, LastGood, parse_duration};
 use infinicache_maintenance::ClassOptions;
 use infinicache_origin::OriginOptions;
 use infinicache_parking::ParkingOptions;
+use infinicache_policy::{KeyPolicy, format_delay, parse_delay, parse_unit_min};
 use infinicache_read_through::Collection;
-use infinicache_tiers::{
-    Bucket, Provider, StoreUsage,
-    policy::{KeyPolicy, format_delay, parse_delay, parse_unit_min},
-};
+use infinicache_store::{Bucket, Provider, StoreUsage};
 use infinicache_transfers::Rate;
 use infinicache_wire::{
     pages::{MIN_PAGE_BYTES, PAGE_BYTES},

@@ -223,11 +223,14 @@ fn has_smaller_successor(cache: &Maintenance, source: &Member) -> bool {
 
 /// Evicts an object that fits nowhere, if the cache is being shrunk. Returns whether it did.
 fn evict_if_shrinking(cache: &Maintenance, object: &Arc<Object>, source: &Member) -> bool {
-    has_smaller_successor(cache, source)
-        && !cache.objects.loss(object).is_kept()
-        && !fail_point("shrinking_evicts")
-        && !(source.class.is_memory() && cache.growth.grows_for_repair())
-        && cache.chunks.evict(object)
+    if !has_smaller_successor(cache, source)
+        || cache.objects.loss(object).is_kept()
+        || fail_point("shrinking_evicts")
+    {
+        return false;
+    }
+    let gets_more_nodes = source.class.is_memory() && cache.growth.grows_for_repair();
+    !gets_more_nodes && cache.chunks.evict(object)
 }
 
 /// Re-encodes an unflushed write if the chunk on `source` has no `target` that keeps its `promise`.

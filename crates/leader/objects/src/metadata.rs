@@ -38,7 +38,7 @@ use infinicache_keys::{
     role::{ObjectKey, Role},
 };
 use infinicache_pool::PoolClock;
-use infinicache_tiers::Log;
+use infinicache_store::Log;
 use infinicache_wire::{Version, hidden_database::PINS_KEY};
 use parking_lot::Mutex;
 

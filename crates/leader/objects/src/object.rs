@@ -48,7 +48,7 @@ use infinicache_keys::{
     role::{ObjectKey, Role},
 };
 use infinicache_membership::{list_label::ListLabel, recovered_state::RecoveredObject};
-use infinicache_tiers::Backup;
+use infinicache_store::Backup;
 use infinicache_wire::{
     Attributes, ChunkId, MemberId, Version, WriteId, contents::FileLabel, pages::Record,
 };

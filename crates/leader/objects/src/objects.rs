@@ -91,7 +91,7 @@ use infinicache_erasure::Code;
 use infinicache_host::{boxed, fail_point, watch};
 use infinicache_membership::Epoch;
 use infinicache_pool::Nodes;
-use infinicache_tiers::Log;
+use infinicache_store::Log;
 use infinicache_wire::{Request, Version, control::ProxyStatus};
 
 use self::{

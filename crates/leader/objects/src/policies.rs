@@ -7,7 +7,7 @@ use std::{
 
 use infinicache_erasure::{Code, UNIT_MAX, UNIT_MIN};
 use infinicache_keys::database::Database;
-use infinicache_tiers::policy::KeyPolicy;
+use infinicache_policy::KeyPolicy;
 use infinicache_wire::{NodeClass, pages::PAGE_BYTES};
 use parking_lot::RwLock;
 

@@ -10,7 +10,7 @@ use futures_util::{StreamExt, stream};
 use infinicache_engine::Pool;
 use infinicache_host::{clock, stall_point, task};
 use infinicache_objects::{BackupClaim, Object, ValueReader};
-use infinicache_tiers::{Backup, Log, PART, TierError};
+use infinicache_store::{Backup, Log, PART, StoreError};
 use infinicache_transfers::Rate;
 use parking_lot::Mutex;
 use tokio::{
@@ -151,7 +151,7 @@ fn is_removed(object: &Weak<Object>) -> bool {
 }
 
 fn is_full(error: &anyhow::Error) -> bool {
-    matches!(error.downcast_ref(), Some(TierError::Full(_)))
+    matches!(error.downcast_ref(), Some(StoreError::Full(_)))
 }
 
 /// Uploads and records a backup. Returns `None` if the value changed in the meantime.

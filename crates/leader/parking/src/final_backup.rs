@@ -8,7 +8,7 @@ use std::{
 
 use infinicache_host::{clock, task};
 use infinicache_objects::Object;
-use infinicache_tiers::Log;
+use infinicache_store::Log;
 use infinicache_wire::control::ProxyStatus;
 use tokio::time;
 use tokio_util::sync::CancellationToken;

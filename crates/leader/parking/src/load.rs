@@ -6,7 +6,7 @@ use bytes::Bytes;
 use infinicache_host::{clock, fail_point, stall_point, task};
 use infinicache_objects::Role;
 use infinicache_pool::StepDown;
-use infinicache_tiers::{Backup, Index, Log, LogWriter};
+use infinicache_store::{Backup, Index, Log, LogWriter};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info};
 

@@ -3,7 +3,7 @@
 use std::sync::atomic::AtomicU64;
 
 use infinicache_daemon::register_metrics;
-use infinicache_tiers::TierMetrics;
+use infinicache_store::StoreMetrics;
 use prometheus_client::{
     metrics::{counter::Counter, gauge::Gauge},
     registry::Registry,
@@ -14,7 +14,7 @@ type Level = Gauge<u64, AtomicU64>;
 /// The metrics of backups and restores.
 #[derive(Debug, Default)]
 pub(crate) struct ParkingMetrics {
-    pub(crate) requests: TierMetrics,
+    pub(crate) requests: StoreMetrics,
     pub(crate) backed_up: Level,
     pub(crate) backed_up_bytes: Level,
     pub(crate) backup_lag: Level,
@@ -24,7 +24,7 @@ pub(crate) struct ParkingMetrics {
 }
 
 impl ParkingMetrics {
-    pub(crate) fn new(requests: TierMetrics) -> Self {
+    pub(crate) fn new(requests: StoreMetrics) -> Self {
         Self {
             requests,
             ..Self::default()

@@ -10,7 +10,7 @@ use futures_util::{
 use infinicache_engine::Error;
 use infinicache_objects::{Change, Object, Objects, ValueReader};
 use infinicache_pages::{Body, Chunks, Directory, Page, PageError, PageQuery};
-use infinicache_tiers::{Backup, BlobReader, TierError};
+use infinicache_store::{Backup, BlobReader, StoreError};
 use infinicache_wire::pages::{Intent, Record};
 use tracing::warn;
 
@@ -108,9 +108,9 @@ impl Directory for ParkedValue {
 
 /// Handles a read error: removes a parked value whose backup is missing or corrupt. The result omits
 /// the details, which name internal locations and are logged instead.
-fn failed(cache: &Parking, object: &Arc<Object>, error: &TierError) -> PageError {
+fn failed(cache: &Parking, object: &Arc<Object>, error: &StoreError) -> PageError {
     // If this proxy no longer leads, a newer leader may have deleted the backup.
-    if !matches!(error, TierError::Gone | TierError::Corrupt(_))
+    if !matches!(error, StoreError::Gone | StoreError::Corrupt(_))
         || cache.objects.check_open().is_err()
     {
         return PageError::Unavailable("cannot read the value from the backing store".into());

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use infinicache_objects::{BackupRecords, BackupRequests, KeyPolicies, ObjectParts, Objects};
 use infinicache_pages::Pages;
 use infinicache_pool::Nodes;
-use infinicache_tiers::{StoreUsage, TierMetrics};
+use infinicache_store::{StoreMetrics, StoreUsage};
 use infinicache_transfers::{Pace, Rate};
 use infinicache_wire::cache_report::StoreReport;
 use prometheus_client::registry::Registry;
@@ -51,7 +51,7 @@ impl Parking {
         parts: &ObjectParts,
         pace: Arc<Pace>,
         pages: Pages,
-        requests: TierMetrics,
+        requests: StoreMetrics,
     ) -> Self {
         let shared = ParkingState {
             backup_records: parts.backup_records.clone(),

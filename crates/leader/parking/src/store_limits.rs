@@ -8,7 +8,7 @@ use std::{
 
 use infinicache_host::{clock, task};
 use infinicache_objects::Object;
-use infinicache_tiers::{Log, StoreUsage};
+use infinicache_store::{Log, StoreUsage};
 use tracing::warn;
 
 use crate::parking::Parking;

@@ -7,7 +7,7 @@ use std::{
 };
 
 use infinicache_objects::{Object, Retention};
-use infinicache_tiers::StoreUsage;
+use infinicache_store::StoreUsage;
 
 use crate::parking::{Parking, ParkingOptions};
 

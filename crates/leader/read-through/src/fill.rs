@@ -318,7 +318,7 @@ mod tests {
     use futures_util::poll;
     use infinicache_objects::fixture::OneNode;
     use infinicache_origin::{OriginConfig, Origins};
-    use infinicache_tiers::policy::KeyPolicy;
+    use infinicache_policy::KeyPolicy;
 
     use super::*;
     use crate::fixture::read_through;

@@ -15,12 +15,11 @@ use crate::{
 
 pub(crate) fn read_through(node: &OneNode) -> ReadThrough {
     let nodes = &node.pool.nodes;
-    let transfers = Transfers::new(1 << 20, nodes.clone(), &node.parts);
+    let transfers = Transfers::new(1 << 20, nodes.clone());
     let pages = Pages::new(node.cache.budget().clone());
     let parking = Parking::new(
         node.cache.clone(),
         nodes.clone(),
-        transfers.clone(),
         &node.parts,
         Arc::default(),
         pages.clone(),

@@ -23,7 +23,7 @@ use infinicache_origin::{
     Download, ListingCache, ObjectInfo, Origin, OriginError, Priority, ReadRequest, Revalidation,
 };
 use infinicache_pages::PageError;
-use infinicache_tiers::policy::KeyPolicy;
+use infinicache_policy::KeyPolicy;
 use infinicache_wire::{
     Attributes,
     pages::{Intent, Record},

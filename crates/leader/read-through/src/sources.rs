@@ -12,7 +12,7 @@ use futures_util::{StreamExt, TryStreamExt};
 use infinicache_objects::{Database, KeyPolicies};
 use infinicache_origin::{KeyOrigins, Origin};
 use infinicache_pages::{Body, OpenRange, PageError};
-use infinicache_tiers::policy::KeyPolicy;
+use infinicache_policy::KeyPolicy;
 use infinicache_wire::{
     pages::{Intent, PageSource, Record},
     transfers::OriginObject,

@@ -232,12 +232,11 @@ mod tests {
     /// Returns the write-back of a cache with the one bucket `saves`.
     fn write_back(node: &OneNode) -> WriteBack {
         let nodes = &node.pool.nodes;
-        let transfers = Transfers::new(1 << 20, nodes.clone(), &node.parts);
+        let transfers = Transfers::new(1 << 20, nodes.clone());
         let pages = Pages::new(node.cache.budget().clone());
         let parking = Parking::new(
             node.cache.clone(),
             nodes.clone(),
-            transfers.clone(),
             &node.parts,
             Arc::default(),
             pages.clone(),

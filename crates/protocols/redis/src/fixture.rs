@@ -12,7 +12,7 @@ use infinicache_membership::{Epoch, prepare::PrepareTimeouts};
 use infinicache_node::{LocalLink, Node};
 use infinicache_pool::{LifecycleTimings, NodeAddress, Nodes, PoolClock, accept_nodes};
 use infinicache_socket::Keepalive;
-use infinicache_tiers::TierMetrics;
+use infinicache_store::StoreMetrics;
 use infinicache_wire::{ChunkId, Request, RunId, Secret, WriteId, wake::Lifetimes};
 use tokio::time;
 use tokio_util::task::AbortOnDropHandle;
@@ -245,7 +245,7 @@ fn cache_settings(sizes: Sizes, epoch: Epoch) -> Settings {
         peer_format: watch::channel(u8::MAX).1,
         policies: Arc::default(),
         log: None,
-        tier_metrics: TierMetrics::default(),
+        store_metrics: StoreMetrics::default(),
         buffer_bytes: 512 << 20,
     }
 }

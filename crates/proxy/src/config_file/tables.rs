@@ -5,8 +5,8 @@
 
 use infinicache_host::text::excerpt;
 use infinicache_origin::escape_setting;
+use infinicache_policy::KeyPolicy;
 use infinicache_s3::BucketSpec;
-use infinicache_tiers::policy::KeyPolicy;
 
 use super::yaml::{ConfigError, Field, Value};
 

@@ -1,7 +1,7 @@
 use std::path::Path;
 
 use infinicache_origin::unescape_path;
-use infinicache_tiers::policy::KeyPolicy;
+use infinicache_policy::KeyPolicy;
 use proptest::{prelude::*, test_runner::RngSeed};
 
 use super::*;

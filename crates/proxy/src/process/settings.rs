@@ -10,7 +10,7 @@ use infinicache_membership::{Epoch, prepare::PrepareTimeouts};
 use infinicache_platform::witness::Witness;
 use infinicache_pool::{LifecycleTimings, PoolClock};
 use infinicache_redis::{ClientLimits, PlainAccess, ServerConfig};
-use infinicache_tiers::{Log, TierMetrics};
+use infinicache_store::{Log, StoreMetrics};
 use infinicache_wire::{
     RunId, Secret,
     compose::{MAX_COMPOSED_BYTES, MAX_VALUE_BYTES},
@@ -112,7 +112,7 @@ pub(super) fn cache(
     code: Code,
     epoch: Epoch,
     term: Option<&Term>,
-    metrics: &TierMetrics,
+    metrics: &StoreMetrics,
 ) -> anyhow::Result<infinicache_cache::Settings> {
     Ok(infinicache_cache::Settings {
         policies: Policies::load(&config.tiers, code, metrics)?,
@@ -120,7 +120,7 @@ pub(super) fn cache(
             .tiers
             .bucket()?
             .map(|bucket| Log::new(bucket, metrics)),
-        tier_metrics: metrics.clone(),
+        store_metrics: metrics.clone(),
         buffer_bytes: usize::try_from(config.buffer_bytes.0)?,
         proxies: term.map_or_else(|| watch::channel(Vec::new()).1, |it| it.proxies.clone()),
         peer_format: term.map_or_else(|| watch::channel(u8::MAX).1, |it| it.peer_format.clone()),

@@ -9,7 +9,7 @@ use infinicache_engine::HotCache;
 use infinicache_host::watch;
 use infinicache_platform::witness::Witness;
 use infinicache_pool::{NodeAddress, Nodes, StepDown};
-use infinicache_tiers::TierMetrics;
+use infinicache_store::StoreMetrics;
 use infinicache_wire::control::ProxyStatus;
 use tokio::time;
 
@@ -35,7 +35,7 @@ pub struct Term {
     /// The replica's hot cache, which stays valid when its role changes.
     pub hot_cache: HotCache,
     /// The replica's counters of store and origin traffic, which continue when its role changes.
-    pub tier_metrics: TierMetrics,
+    pub store_metrics: StoreMetrics,
 }
 
 /// The state that a leader shares with the other replicas, so that one of them can take over.

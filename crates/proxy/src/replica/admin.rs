@@ -15,7 +15,7 @@ use infinicache_daemon::{exposition, pages::status, process_metrics};
 use infinicache_engine::HotCache;
 use infinicache_host::watch;
 use infinicache_remote::LeaderClient;
-use infinicache_tiers::TierMetrics;
+use infinicache_store::StoreMetrics;
 use infinicache_wire::cache_report::{CacheReport, ClosedReason};
 use prometheus_client::registry::Registry;
 use tower::ServiceExt;
@@ -32,7 +32,7 @@ pub(crate) struct AdminPages {
     pub(crate) own: watch::Receiver<Status>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) hot_cache: HotCache,
-    pub(crate) tier_metrics: TierMetrics,
+    pub(crate) store_metrics: StoreMetrics,
     pub(crate) leader: watch::Receiver<Option<LeaderClient>>,
     /// The routes of the current term, if there is one.
     pub(crate) term: watch::Receiver<Option<Router>>,
@@ -93,7 +93,7 @@ async fn metrics(State(admin): State<AdminPages>, request: Request) -> Response 
 /// Returns the metrics that a term's routes include while there is one.
 fn follower_metrics(admin: &AdminPages) -> String {
     let mut registry = Registry::with_prefix("infinicache_proxy");
-    admin.tier_metrics.origins().register(&mut registry);
+    admin.store_metrics.origins().register(&mut registry);
     process_metrics() + &hot_cache::metrics(&admin.hot_cache) + &exposition::text(&registry)
 }
 

@@ -88,7 +88,7 @@ impl Candidacy<'_> {
             inherited: last.pool.clone(),
             shedder: replica.shedder.clone(),
             hot_cache: replica.hot_cache.clone(),
-            tier_metrics: replica.tier_metrics.clone(),
+            store_metrics: replica.store_metrics.clone(),
         };
         let config = replica.options.term();
         let stop = replica.stop.clone().cancelled_owned();

@@ -103,7 +103,7 @@ async fn serve(
         replica.readiness.record_store_reached();
         None
     };
-    let (policies, files) = replica.options.proxy.follow_files(&replica.tier_metrics)?;
+    let (policies, files) = replica.options.proxy.follow_files(&replica.store_metrics)?;
 
     let gateway = ProxyGateway {
         config: &replica.options.proxy,
@@ -190,7 +190,7 @@ fn serve_admin(
         own: replica.own.subscribe(),
         metrics: replica.metrics.clone(),
         hot_cache: replica.hot_cache.clone(),
-        tier_metrics: replica.tier_metrics.clone(),
+        store_metrics: replica.store_metrics.clone(),
         leader: replica.leader.subscribe(),
         term: replica.term_pages.subscribe(),
         readiness: replica.readiness.clone(),

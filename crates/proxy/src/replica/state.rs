@@ -9,7 +9,7 @@ use infinicache_host::{clock, watch};
 use infinicache_membership::label::NEWEST_FORMAT;
 use infinicache_remote::{LeaderClient, PeerEncryption, ProxyOptions};
 use infinicache_socket::local::LocalPort;
-use infinicache_tiers::TierMetrics;
+use infinicache_store::StoreMetrics;
 use infinicache_wire::{Secret, control::FailoverCounts};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
@@ -62,7 +62,7 @@ pub(crate) struct Replica {
     /// The hot cache of both its front and its proxy.
     pub(crate) hot_cache: HotCache,
     /// The store and origin traffic of both.
-    pub(crate) tier_metrics: TierMetrics,
+    pub(crate) store_metrics: StoreMetrics,
     /// The admin routes of the current term, if there is one.
     pub(crate) term_pages: watch::Sender<Option<axum::Router>>,
     /// Canceled when the process starts to shut down.
@@ -119,7 +119,7 @@ impl Replica {
             sessions,
             shedder: Shedder::default(),
             hot_cache: options.proxy.hot_cache.create(),
-            tier_metrics: TierMetrics::default(),
+            store_metrics: StoreMetrics::default(),
             term_pages: watch::Sender::new(None),
             stop: CancellationToken::new(),
             ports: Mutex::new(Some(ports)),

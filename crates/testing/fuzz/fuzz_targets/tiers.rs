@@ -3,7 +3,7 @@
 #![no_main]
 
 use bytes::Bytes;
-use infinicache_tiers::{batch, policy};
+use infinicache_store::batch;
 use libfuzzer_sys::fuzz_target;
 
 fn read(bytes: Bytes) -> Option<(u64, Vec<batch::LogRecord>)> {
@@ -21,8 +21,11 @@ fuzz_target!(|bytes: &[u8]| {
         let written = batch::encode(0, time, records.clone());
         assert_eq!(read(written), Some((time, records)));
     }
-    if let Ok(table) = policy::parse(&String::from_utf8_lossy(bytes)) {
+    if let Ok(table) = infinicache_policy::parse(&String::from_utf8_lossy(bytes)) {
         let lines: Vec<String> = table.iter().map(|it| format!("{it:#}")).collect();
-        assert_eq!(policy::parse(&lines.join("\n")).ok(), Some(table));
+        assert_eq!(
+            infinicache_policy::parse(&lines.join("\n")).ok(),
+            Some(table)
+        );
     }
 });

@@ -12,8 +12,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use infinicache_host::simulation::{Process, range};
-use infinicache_tiers::{
-    BlobParts, Bucket, TierError,
+use infinicache_store::{
+    BlobParts, Bucket, StoreError,
     batch::{self, IndexEntry, LogRecord},
 };
 use tokio::time::{sleep, timeout};
@@ -115,7 +115,7 @@ impl SimulatedBucket {
     async fn request<T: Send + 'static>(
         &self,
         act: impl FnOnce(&mut BTreeMap<String, Bytes>) -> T + Send + 'static,
-    ) -> Result<T, TierError> {
+    ) -> Result<T, StoreError> {
         let store = self.clone();
         let answering = self.process.spawn(async move {
             store.travel().await?;
@@ -124,7 +124,7 @@ impl SimulatedBucket {
         });
         match timeout(DEADLINE, answering).await {
             Ok(Ok(Some(answer))) => Ok(answer),
-            _ => Err(TierError::Unavailable("no answer".into())),
+            _ => Err(StoreError::Unavailable("no answer".into())),
         }
     }
 
@@ -139,24 +139,24 @@ impl SimulatedBucket {
 
 #[async_trait]
 impl Bucket for SimulatedBucket {
-    async fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Bytes, TierError> {
+    async fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Bytes, StoreError> {
         let name = name.to_owned();
         let bytes = self
             .request(move |objects| objects.get(&name).cloned())
             .await?
-            .ok_or(TierError::Gone)?;
+            .ok_or(StoreError::Gone)?;
         Ok(range.map_or(bytes.clone(), |it| {
             bytes.slice(it.start as usize..it.end as usize)
         }))
     }
 
-    async fn create(&self, name: &str, pieces: Vec<Bytes>) -> Result<bool, TierError> {
+    async fn create(&self, name: &str, pieces: Vec<Bytes>) -> Result<bool, StoreError> {
         // S3 reports a conflict while another request is creating the object, even if that fails.
         let (name, is_contended) = (name.to_owned(), chance(self.state().faults));
         let capacity = self.state().capacity;
         self.request(move |objects| {
             if capacity.is_some_and(|it| objects.len() >= it) {
-                return Err(TierError::Full("no space".into()));
+                return Err(StoreError::Full("no space".into()));
             }
             let is_created = !is_contended && !objects.contains_key(&name);
             debug!(name, is_created, "create");
@@ -166,13 +166,13 @@ impl Bucket for SimulatedBucket {
         .await?
     }
 
-    async fn put_parts(&self, name: &str, parts: BlobParts<'_>) -> Result<(), TierError> {
+    async fn put_parts(&self, name: &str, parts: BlobParts<'_>) -> Result<(), StoreError> {
         let (name, bytes) = (name.to_owned(), parts.try_concat().await?.concat());
         self.request(move |objects| _ = objects.insert(name, bytes.into()))
             .await
     }
 
-    async fn list(&self, folder: &str) -> Result<Vec<(String, u64)>, TierError> {
+    async fn list(&self, folder: &str) -> Result<Vec<(String, u64)>, StoreError> {
         let folder = format!("{folder}/");
         let listed = move |(name, bytes): (&String, &Bytes)| {
             Some((name.strip_prefix(&folder)?.to_owned(), bytes.len() as u64))
@@ -181,7 +181,7 @@ impl Bucket for SimulatedBucket {
             .await
     }
 
-    async fn delete(&self, names: Vec<String>) -> Result<(), TierError> {
+    async fn delete(&self, names: Vec<String>) -> Result<(), StoreError> {
         debug!(?names, "delete");
         let deleted = self
             .request(move |objects| objects.retain(|name, _| !names.contains(name)))

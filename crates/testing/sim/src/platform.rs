@@ -10,12 +10,12 @@ use infinicache_host::{
 };
 use infinicache_node::{Node, config::memory_for_disk};
 use infinicache_platform::ObservedPod;
+use infinicache_policy::parse_delay;
 use infinicache_proxy::replica::{ReplicaOptions, run_with_witness};
 use infinicache_remote::{LeaderClient, ProxyOptions};
 use infinicache_socket::simulation::{
     Listener, SimulatedStream, connect, partition, register_name, switch_off,
 };
-use infinicache_tiers::policy::parse_delay;
 use infinicache_wire::Secret;
 use tokio::{io::copy_bidirectional, time::sleep};
 use tokio_util::sync::CancellationToken;

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use infinicache_engine::Code;
 use infinicache_host::simulation::range;
-use infinicache_tiers::kept;
+use infinicache_policy::kept;
 
 use crate::{
     draw::{Weighted, chance, one_of},

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use infinicache_erasure::Code;
 use infinicache_node::config::capacity_within;
-use infinicache_tiers::kept;
+use infinicache_policy::kept;
 use infinicache_wire::{
     NodeClass,
     cache_report::{KeptSize, MAX_NODES_ANNOTATION},

@@ -2,7 +2,7 @@
 
 use infinicache_daemon::ByteSize;
 use infinicache_node::config::{ample_memory_for_disk, limit_for};
-use infinicache_tiers::kept;
+use infinicache_policy::kept;
 
 use super::{ASSUMED_HOSTS, GIB, PREFERRED_NODES, code_of, explicit, mebibytes};
 use crate::{

@@ -7,7 +7,7 @@ use infinicache_operator::{
     quantity,
     sizing::{HostSupply, derive},
 };
-use infinicache_tiers::kept::room;
+use infinicache_policy::kept::room;
 use proptest::proptest;
 use serde_json::{Value, json};
 

@@ -2,7 +2,7 @@
 
 use infinicache_erasure::Code;
 use infinicache_operator::{kinds::Kind, quantity};
-use infinicache_tiers::kept;
+use infinicache_policy::kept;
 use infinicache_wire::cache_report::{CLASS_MAX_NODES_ANNOTATION, MAX_NODES_ANNOTATION};
 use serde_json::{Value, json};
 

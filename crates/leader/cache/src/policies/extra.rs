@@ -6,7 +6,7 @@
 use std::{cmp::Reverse, time::Duration};
 
 use anyhow::{Context, Result};
-use infinicache_tiers::policy::KeyPolicy;
+use infinicache_policy::KeyPolicy;
 
 /// The `ttl` of a bucket with an origin, unless the flag or the file sets one.
 const DEFAULT_ORIGIN_TTL: Duration = Duration::from_secs(60);
@@ -152,13 +152,14 @@ pub(super) fn merge_all(
 
 #[cfg(test)]
 mod tests {
-    use infinicache_tiers::policy;
 
     use super::*;
 
     fn merged(file: &str, flag: &str) -> String {
         let extras = ExtraPolicy::parse_all(&[flag.to_owned()]).unwrap();
-        match merge_all(&policy::parse(file).unwrap(), &extras, |_| Ok(())) {
+        match merge_all(&infinicache_policy::parse(file).unwrap(), &extras, |_| {
+            Ok(())
+        }) {
             Ok(all) => Vec::from_iter(all.iter().map(ToString::to_string)).join("; "),
             Err(error) => format!("{error:#}"),
         }
@@ -184,7 +185,7 @@ mod tests {
             ("a/* ttl=1h backup-after=never", quota, vec![]),
         ] {
             let extras = ExtraPolicy::parse_all(&[flag.to_owned()]).unwrap();
-            let risks = extras[0].inherited_risks(&policy::parse(file).unwrap());
+            let risks = extras[0].inherited_risks(&infinicache_policy::parse(file).unwrap());
             assert_eq!(risks, expected, "{file}; {flag}");
         }
     }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use infinicache_engine::Error;
 use infinicache_host::{clock, task};
 use infinicache_objects::{FlushScope, ObjectRef, Prefix};
-use infinicache_tiers::policy::KeyPolicy;
+use infinicache_policy::KeyPolicy;
 use parking_lot::Mutex;
 use tokio::{task::JoinSet, time};
 use tracing::{info, warn};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use infinicache_erasure::Code;
+use infinicache_policy::kept;
 use infinicache_pool::{HostId, Nodes};
-use infinicache_tiers::kept;
 use infinicache_wire::NodeClass;
 
 use super::counts::HostCounts;

@@ -5,7 +5,7 @@ use std::sync::{
     atomic::{AtomicBool, AtomicU8, AtomicU16, Ordering::Relaxed},
 };
 
-use infinicache_tiers::Backup;
+use infinicache_store::Backup;
 use infinicache_wire::NodeClass;
 use parking_lot::Mutex;
 

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use infinicache_engine::Error;
 use infinicache_host::boxed;
 use infinicache_pool::PoolClock;
-use infinicache_tiers::{Backup, Index, batch::IndexEntry};
+use infinicache_store::{Backup, Index, batch::IndexEntry};
 
 use super::delete::Deletes;
 use crate::{

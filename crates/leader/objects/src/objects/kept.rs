@@ -9,8 +9,8 @@ use std::{
 use infinicache_erasure::Code;
 use infinicache_host::boxed;
 use infinicache_keys::database::Database;
+use infinicache_policy::kept::{self, FREE_OVERHEAD_PERCENT, RoomAdvice, without_parity};
 use infinicache_pool::{Member, Nodes};
-use infinicache_tiers::kept::{self, FREE_OVERHEAD_PERCENT, RoomAdvice, without_parity};
 use infinicache_wire::{
     NodeClass, Version,
     cache_report::{KeptReport, KeptSize},

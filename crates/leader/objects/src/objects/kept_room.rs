@@ -2,8 +2,8 @@
 
 use std::iter;
 
+use infinicache_policy::kept;
 use infinicache_pool::{HostId, Usable};
-use infinicache_tiers::kept;
 use infinicache_wire::NodeClass;
 
 use super::{kept::Room, placement::Survive};

@@ -23,8 +23,8 @@ use infinicache_host::{boxed, clock};
 use infinicache_keys::role::ObjectKey;
 use infinicache_membership::label;
 use infinicache_platform::Site;
+use infinicache_policy::kept::code_on_hosts;
 use infinicache_pool::{Member, Nodes, Usable};
-use infinicache_tiers::kept::code_on_hosts;
 use infinicache_wire::{
     MemberId, NodeClass,
     footprint::{MAX_KEY_LEN_ON_DISK, footprint},

@@ -4,8 +4,8 @@ use std::{io, time::Duration};
 
 use clap::Args;
 use infinicache_node::config::capacity_within;
+use infinicache_policy::parse_delay;
 use infinicache_sim::scale::{Model, PodTimes, Shape, Trace};
-use infinicache_tiers::policy::parse_delay;
 use serde_json::json;
 
 #[derive(Args)]

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use infinicache_cache::{Database, KeyCount, Prefix, TenantUsage};
-use infinicache_tiers::policy::KeyPolicy;
+use infinicache_policy::KeyPolicy;
 use infinicache_wire::{
     cache_report::{OriginReport, StoreReport},
     control::ClassUsage,

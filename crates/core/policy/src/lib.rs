@@ -10,7 +10,12 @@
 //! Only the line with the longest matching prefix applies to a key. On a tie, the line that names
 //! the key's database wins. `quota`, `evict` and `until` are exceptions: they cover all keys with their
 //! prefix.
+//!
+//! [`job`] adds policies with an end time, and [`kept`] limits what policies and pins keep from eviction.
+#![forbid(unsafe_code)]
 
+pub mod job;
+pub mod kept;
 mod settings;
 mod syntax;
 

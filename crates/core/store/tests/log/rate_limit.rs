@@ -9,7 +9,7 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use infinicache_tiers::{BlobParts, Bucket, Log, LogWriter, Provider, TierError, TierMetrics};
+use infinicache_store::{BlobParts, Bucket, Log, LogWriter, Provider, StoreError, StoreMetrics};
 use tokio::time::{self, Instant};
 
 #[derive(Debug)]
@@ -20,29 +20,29 @@ struct Limited {
 
 #[async_trait]
 impl Bucket for Limited {
-    async fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Bytes, TierError> {
+    async fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Bytes, StoreError> {
         self.objects.get(name, range).await
     }
 
-    async fn create(&self, name: &str, pieces: Vec<Bytes>) -> Result<bool, TierError> {
+    async fn create(&self, name: &str, pieces: Vec<Bytes>) -> Result<bool, StoreError> {
         let now = Instant::now();
         // Rejected attempts count too.
         let last = self.written.lock().unwrap().insert(name.to_owned(), now);
         if last.is_some_and(|last| now < last + Duration::from_secs(1)) {
-            return Err(TierError::Unavailable("429 Too Many Requests".into()));
+            return Err(StoreError::Unavailable("429 Too Many Requests".into()));
         }
         self.objects.create(name, pieces).await
     }
 
-    async fn put_parts(&self, name: &str, parts: BlobParts<'_>) -> Result<(), TierError> {
+    async fn put_parts(&self, name: &str, parts: BlobParts<'_>) -> Result<(), StoreError> {
         self.objects.put_parts(name, parts).await
     }
 
-    async fn list(&self, folder: &str) -> Result<Vec<(String, u64)>, TierError> {
+    async fn list(&self, folder: &str) -> Result<Vec<(String, u64)>, StoreError> {
         self.objects.list(folder).await
     }
 
-    async fn delete(&self, names: Vec<String>) -> Result<(), TierError> {
+    async fn delete(&self, names: Vec<String>) -> Result<(), StoreError> {
         self.objects.delete(names).await
     }
 }
@@ -53,7 +53,7 @@ async fn log_opens_with_one_batch_despite_rate_limit() {
         objects: Provider::in_memory(),
         written: Mutex::default(),
     });
-    let log = Log::new(store.clone(), &TierMetrics::default());
+    let log = Log::new(store.clone(), &StoreMetrics::default());
     let opening = time::timeout(Duration::from_secs(60), LogWriter::open(&log));
     opening.await.expect("the log opens in time").unwrap();
     assert_eq!(store.list("log").await.unwrap().len(), 1);

@@ -8,7 +8,9 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::stream;
-use infinicache_tiers::{Backup, Bucket, Index, Log, LogWriter, Provider, TierError, TierMetrics};
+use infinicache_store::{
+    Backup, Bucket, Index, Log, LogWriter, Provider, StoreError, StoreMetrics,
+};
 use infinicache_wire::{Version, inventory::Expiry};
 use tokio::{task::JoinHandle, time::sleep};
 
@@ -23,8 +25,8 @@ const A_WHILE: Duration = Duration::from_secs(10);
 async fn open(
     bucket: &Arc<Provider>,
     checkpoint_every: u64,
-) -> Result<(Arc<Log>, Index, JoinHandle<()>), TierError> {
-    let log = Log::new(bucket.clone(), &TierMetrics::default());
+) -> Result<(Arc<Log>, Index, JoinHandle<()>), StoreError> {
+    let log = Log::new(bucket.clone(), &StoreMetrics::default());
     let (writer, index) = LogWriter::open(&log).await?;
     Ok((
         log,
@@ -95,7 +97,7 @@ async fn log_with_gap_or_corrupt_batch_is_rejected() {
     let (log, ..) = open(&bucket, 100).await.unwrap();
     back_up(&log, "one").await;
     back_up(&log, "two").await;
-    let refused = Some(TierError::Corrupt(name.into()));
+    let refused = Some(StoreError::Corrupt(name.into()));
     bucket.delete(vec![name.into()]).await.unwrap();
     assert_eq!(open(&bucket, 100).await.err(), refused);
     bucket

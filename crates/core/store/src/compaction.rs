@@ -10,7 +10,7 @@ use crate::{
     batch::OPENING_LEN,
     blob::{BLOBS, Blob},
     bucket::Bucket,
-    error::{FailureStreak, TierError},
+    error::{FailureStreak, StoreError},
     log::Log,
     replay::{CHECKPOINTS, LOG, LogReplay, name, numbers},
 };
@@ -51,27 +51,27 @@ pub(crate) async fn compact(
         match checkpoint(log, number).await {
             Ok(()) => (latest, failures) = (number, FailureStreak::default()),
             // Only a new batch can make the checkpoint smaller, or more urgent.
-            Err(TierError::Full(_)) => drop(tokio::join!(time::sleep(FULL_PAUSE), last.changed())),
+            Err(StoreError::Full(_)) => drop(tokio::join!(time::sleep(FULL_PAUSE), last.changed())),
             Err(error) => failures.back_off("write a checkpoint", &error).await,
         }
     }
 }
 
 /// Writes a checkpoint. It is built from the stored log, so even a fenced writer's is correct.
-async fn checkpoint(log: &Log, number: u64) -> Result<(), TierError> {
+async fn checkpoint(log: &Log, number: u64) -> Result<(), StoreError> {
     let bucket = &*log.bucket;
     let replay = LogReplay::read(bucket, number).await?;
     replay.confirm(bucket).await?;
     if replay.last < number {
-        return Err(TierError::Corrupt(name(LOG, replay.last + 1)));
+        return Err(StoreError::Corrupt(name(LOG, replay.last + 1)));
     }
     if replay.checkpoint < number {
         let bytes = task::spawn_blocking(|| replay.index.into_checkpoint()).await;
         stall_point("checkpoint").await;
         let name = name(CHECKPOINTS, number);
-        let bytes = bytes.map_err(TierError::unavailable)?;
+        let bytes = bytes.map_err(StoreError::unavailable)?;
         while let Err(error) = bucket.create(&name, vec![bytes.clone()]).await {
-            if !matches!(error, TierError::Full(_)) || !log.reserve.release(bucket).await? {
+            if !matches!(error, StoreError::Full(_)) || !log.reserve.release(bucket).await? {
                 return Err(error);
             }
         }
@@ -81,10 +81,10 @@ async fn checkpoint(log: &Log, number: u64) -> Result<(), TierError> {
 }
 
 /// Deletes the checkpoints and batches that the latest checkpoint covers, except for fences.
-pub(crate) async fn sweep(bucket: &dyn Bucket) -> Result<(), TierError> {
+pub(crate) async fn sweep(bucket: &dyn Bucket) -> Result<(), StoreError> {
     let mut checkpoints = numbers(bucket, CHECKPOINTS).await?;
     checkpoints.sort_unstable();
-    let (latest, _) = checkpoints.pop().ok_or(TierError::Gone)?;
+    let (latest, _) = checkpoints.pop().ok_or(StoreError::Gone)?;
     let mut batches = numbers(bucket, LOG).await?;
     batches.retain(|&(number, length)| {
         number <= latest && (length != OPENING_LEN || fail_point("fences_stay"))

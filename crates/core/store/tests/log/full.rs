@@ -11,8 +11,8 @@ use std::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream;
-use infinicache_tiers::{
-    Backup, BlobParts, Bucket, Index, Log, LogWriter, Provider, TierError, TierMetrics,
+use infinicache_store::{
+    Backup, BlobParts, Bucket, Index, Log, LogWriter, Provider, StoreError, StoreMetrics,
 };
 use infinicache_wire::{Version, inventory::Expiry};
 use tokio::{task::JoinHandle, time::sleep};
@@ -60,33 +60,33 @@ impl Volume {
 
 #[async_trait]
 impl Bucket for Volume {
-    async fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Bytes, TierError> {
+    async fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Bytes, StoreError> {
         self.objects.get(name, range).await
     }
 
-    async fn create(&self, name: &str, pieces: Vec<Bytes>) -> Result<bool, TierError> {
+    async fn create(&self, name: &str, pieces: Vec<Bytes>) -> Result<bool, StoreError> {
         let size: u64 = pieces.iter().map(|it| it.len() as u64).sum();
         if self.used().await + size > self.capacity.load(Relaxed) {
-            return Err(TierError::Full("no space".into()));
+            return Err(StoreError::Full("no space".into()));
         }
         self.objects.create(name, pieces).await
     }
 
-    async fn put_parts(&self, _: &str, _: BlobParts<'_>) -> Result<(), TierError> {
+    async fn put_parts(&self, _: &str, _: BlobParts<'_>) -> Result<(), StoreError> {
         unreachable!("all values are small")
     }
 
-    async fn list(&self, folder: &str) -> Result<Vec<(String, u64)>, TierError> {
+    async fn list(&self, folder: &str) -> Result<Vec<(String, u64)>, StoreError> {
         self.objects.list(folder).await
     }
 
-    async fn delete(&self, names: Vec<String>) -> Result<(), TierError> {
+    async fn delete(&self, names: Vec<String>) -> Result<(), StoreError> {
         self.objects.delete(names).await
     }
 }
 
 async fn open(volume: &Arc<Volume>) -> (Arc<Log>, Index, JoinHandle<()>) {
-    let log = Log::new(volume.clone(), &TierMetrics::default());
+    let log = Log::new(volume.clone(), &StoreMetrics::default());
     let (writer, index) = LogWriter::open(&log).await.unwrap();
     let writing = tokio::spawn(writer.run(256, || 77));
     sleep(A_WHILE).await;
@@ -194,7 +194,7 @@ async fn fenced_writer_of_full_store_settles_nothing() {
     let volume = Volume::new(u64::MAX);
     let (fenced, _, writing) = open(&volume).await;
     let backup = back_up(&fenced, 1, 1).await.remove(0);
-    let next = Log::new(volume.clone(), &TierMetrics::default());
+    let next = Log::new(volume.clone(), &StoreMetrics::default());
     LogWriter::open(&next).await.unwrap();
     volume.capacity.store(0, Relaxed);
     backup.withdraw(&[0], version(0));

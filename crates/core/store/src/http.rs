@@ -100,7 +100,7 @@ impl HttpConnector for Http {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::error::TierError;
+    use crate::error::StoreError;
 
     #[tokio::test]
     async fn only_out_of_space_responses_mean_full() {
@@ -121,8 +121,8 @@ mod tests {
                 }
                 Err(error) => {
                     let (store, source) = ("S3", error.into());
-                    let error = TierError::from(object_store::Error::Generic { store, source });
-                    assert!(is_full && matches!(error, TierError::Full(_)), "{code}");
+                    let error = StoreError::from(object_store::Error::Generic { store, source });
+                    assert!(is_full && matches!(error, StoreError::Full(_)), "{code}");
                 }
             }
         }

@@ -17,7 +17,7 @@ use infinicache_host::{backoff::Backoff, clock};
 use parking_lot::{Mutex, MutexGuard};
 use twox_hash::XxHash3_64;
 
-use crate::{bucket::Bucket, error::TierError, replay::numbers};
+use crate::{bucket::Bucket, error::StoreError, replay::numbers};
 
 const FOLDER: &str = "reserve";
 const MARKER: &str = "in-use";
@@ -90,13 +90,15 @@ impl Reserve {
     }
 
     /// Records the result of writing a blob of `size` bytes.
-    pub(crate) fn record_blob(&self, size: u64, result: &Result<(), TierError>) {
+    pub(crate) fn record_blob(&self, size: u64, result: &Result<(), StoreError>) {
         let (refused, now) = (&mut self.state().refused, clock::now());
         match (result, refused.as_mut()) {
             (Ok(()), Some(it)) if size >= it.size => *refused = None,
             // Concurrent uploads fail together, and count as one failure.
-            (Err(TierError::Full(_)), Some(it)) if now < it.retry_at => it.size = it.size.min(size),
-            (Err(TierError::Full(_)), before) => {
+            (Err(StoreError::Full(_)), Some(it)) if now < it.retry_at => {
+                it.size = it.size.min(size);
+            }
+            (Err(StoreError::Full(_)), before) => {
                 let mut backoff = before.map_or(BLOB_RETRY, |it| it.backoff);
                 *refused = Some(RefusedBlob {
                     size,
@@ -117,7 +119,7 @@ impl Reserve {
 
     /// Lists the pieces. Returns whether a prior writer may have deleted blobs that the log still
     /// names: it does so only after it has released the reserve.
-    pub(crate) async fn load(&self, bucket: &dyn Bucket) -> Result<bool, TierError> {
+    pub(crate) async fn load(&self, bucket: &dyn Bucket) -> Result<bool, StoreError> {
         let listed = bucket.list(FOLDER).await?;
         let mut state = self.state();
         let pieces = listed.iter().filter_map(|(name, _)| name.parse().ok());
@@ -126,17 +128,17 @@ impl Reserve {
     }
 
     /// Creates the marker, unless it exists.
-    pub(crate) async fn mark_in_use(bucket: &dyn Bucket) -> Result<(), TierError> {
+    pub(crate) async fn mark_in_use(bucket: &dyn Bucket) -> Result<(), StoreError> {
         let name = format!("{FOLDER}/{MARKER}");
         // `create` is ambiguous under contention, and needs space even if the name exists.
         if bucket.get(&name, None).await.is_ok() || bucket.create(&name, Vec::new()).await? {
             return Ok(());
         }
-        Err(TierError::Unavailable(format!("{name} is being created")))
+        Err(StoreError::Unavailable(format!("{name} is being created")))
     }
 
     /// Deletes the largest piece. Returns `false` if none is left.
-    pub(crate) async fn release(&self, bucket: &dyn Bucket) -> Result<bool, TierError> {
+    pub(crate) async fn release(&self, bucket: &dyn Bucket) -> Result<bool, StoreError> {
         let _changing = self.changing.lock().await;
         self.state().is_short = true;
         // List instead of trusting memory: a write that timed out may have created a piece.
@@ -159,7 +161,7 @@ impl Reserve {
         bucket: &dyn Bucket,
         checkpoint: u64,
         may_grow: bool,
-    ) -> Result<bool, TierError> {
+    ) -> Result<bool, StoreError> {
         let _changing = self.changing.lock().await;
         let wanted = pieces_for(checkpoint);
         let (missing, surplus) = {
@@ -184,7 +186,7 @@ impl Reserve {
                 self.state().pieces.insert(number);
                 Ok(true)
             }
-            Err(TierError::Full(_)) => {
+            Err(StoreError::Full(_)) => {
                 self.state().is_short = true;
                 Ok(false)
             }
@@ -246,7 +248,7 @@ mod tests {
     async fn rejected_blob_does_not_pause_smaller_ones() {
         let reserve = Reserve::default();
         reserve.state().pieces = (0..BASE_PIECES).collect();
-        reserve.record_blob(100, &Err(TierError::Full(String::new())));
+        reserve.record_blob(100, &Err(StoreError::Full(String::new())));
         assert!(reserve.is_full() && reserve.admits(99) && !reserve.admits(100));
         reserve.record_blob(99, &Ok(()));
         assert!(reserve.is_full());

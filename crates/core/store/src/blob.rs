@@ -15,7 +15,7 @@ use bytes::{Buf, Bytes};
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use twox_hash::XxHash3_64;
 
-use crate::{bucket::Bucket, error::TierError};
+use crate::{bucket::Bucket, error::StoreError};
 
 pub(crate) const BLOBS: &str = "blobs";
 
@@ -63,8 +63,8 @@ impl Blob {
     pub(crate) async fn write(
         self,
         bucket: &dyn Bucket,
-        value: impl Stream<Item = Result<Bytes, TierError>> + Send + Unpin,
-    ) -> Result<(), TierError> {
+        value: impl Stream<Item = Result<Bytes, StoreError>> + Send + Unpin,
+    ) -> Result<(), StoreError> {
         let mut encoder = BlobEncoder {
             blob: self,
             value,
@@ -76,7 +76,7 @@ impl Blob {
             let is_created = bucket.create(&name, encoder.part().await?).await?;
             return is_created
                 .then_some(())
-                .ok_or(TierError::Unavailable(format!("{name} already exists")));
+                .ok_or(StoreError::Unavailable(format!("{name} already exists")));
         }
         let parts = stream::try_unfold(encoder, |mut encoder| async move {
             let part = encoder.part().await?;
@@ -92,12 +92,12 @@ impl Blob {
     }
 
     /// Verifies a block that is followed by its checksum, and returns it without that.
-    pub(crate) fn verify(self, block: u64, mut bytes: Bytes) -> Result<Bytes, TierError> {
+    pub(crate) fn verify(self, block: u64, mut bytes: Bytes) -> Result<Bytes, StoreError> {
         let mut trailer = bytes.split_off(bytes.len().saturating_sub(CHECKSUM as usize));
         let mut checksum = self.checksum(block);
         checksum.write(&bytes);
         if trailer.try_get_u64_le() != Ok(checksum.finish()) {
-            return Err(TierError::Corrupt(self.name()));
+            return Err(StoreError::Corrupt(self.name()));
         }
         Ok(bytes)
     }
@@ -121,9 +121,9 @@ struct BlobEncoder<S> {
     block: u64,
 }
 
-impl<S: Stream<Item = Result<Bytes, TierError>> + Unpin> BlobEncoder<S> {
+impl<S: Stream<Item = Result<Bytes, StoreError>> + Unpin> BlobEncoder<S> {
     /// Returns the next part, which is empty at the end.
-    async fn part(&mut self) -> Result<Vec<Bytes>, TierError> {
+    async fn part(&mut self) -> Result<Vec<Bytes>, StoreError> {
         let mut part = Vec::new();
         let end = self
             .blob
@@ -138,7 +138,7 @@ impl<S: Stream<Item = Result<Bytes, TierError>> + Unpin> BlobEncoder<S> {
             let mut left = (range.end - range.start) as usize;
             while left > 0 {
                 if self.rest.is_empty() {
-                    self.rest = self.value.try_next().await?.ok_or(TierError::Gone)?;
+                    self.rest = self.value.try_next().await?.ok_or(StoreError::Gone)?;
                 }
                 let piece = self.rest.split_to(left.min(self.rest.len()));
                 left -= piece.len();
@@ -156,7 +156,7 @@ mod tests {
     use super::*;
     use crate::provider::Provider;
 
-    async fn read(blob: Blob, bucket: &Provider, block: u64) -> Result<Bytes, TierError> {
+    async fn read(blob: Blob, bucket: &Provider, block: u64) -> Result<Bytes, StoreError> {
         let range = blob.stored_range(&block_range(block, blob.size));
         blob.verify(block, bucket.get(&blob.name(), Some(range)).await?)
     }
@@ -205,7 +205,7 @@ mod tests {
             bucket.create(&blob.name(), vec![bytes]).await.unwrap();
             assert_eq!(
                 read(blob, &bucket, 0).await,
-                Err(TierError::Corrupt(blob.name()))
+                Err(StoreError::Corrupt(blob.name()))
             );
         }
     }
@@ -219,7 +219,7 @@ mod tests {
             size: PART + 1,
         };
         let short = stream::iter([Ok(vec![0; PART as usize].into())]);
-        assert_eq!(blob.write(&bucket, short).await, Err(TierError::Gone));
+        assert_eq!(blob.write(&bucket, short).await, Err(StoreError::Gone));
         assert_eq!(bucket.list(BLOBS).await, Ok(Vec::new()));
     }
 }

@@ -8,8 +8,8 @@ use std::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use infinicache_tiers::{
-    Backup, BlobParts, Bucket, Log, LogWriter, Pieces, Provider, TierError, TierMetrics,
+use infinicache_store::{
+    Backup, BlobParts, Bucket, Log, LogWriter, Pieces, Provider, StoreError, StoreMetrics,
 };
 
 /// The number of bytes after which each connection breaks.
@@ -21,30 +21,30 @@ struct Dropping(Provider, Mutex<Vec<u64>>);
 
 #[async_trait]
 impl Bucket for Dropping {
-    async fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Bytes, TierError> {
+    async fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Bytes, StoreError> {
         self.0.get(name, range).await
     }
 
-    async fn stream(&self, name: &str, range: Range<u64>) -> Result<Pieces, TierError> {
+    async fn stream(&self, name: &str, range: Range<u64>) -> Result<Pieces, StoreError> {
         self.1.lock().unwrap().push(range.start);
         let mut bytes = self.0.get(name, Some(range)).await?;
         bytes.truncate(CUT);
-        Ok(stream::iter([Ok(bytes), Err(TierError::Unavailable("reset".into()))]).boxed())
+        Ok(stream::iter([Ok(bytes), Err(StoreError::Unavailable("reset".into()))]).boxed())
     }
 
-    async fn create(&self, name: &str, pieces: Vec<Bytes>) -> Result<bool, TierError> {
+    async fn create(&self, name: &str, pieces: Vec<Bytes>) -> Result<bool, StoreError> {
         self.0.create(name, pieces).await
     }
 
-    async fn put_parts(&self, name: &str, parts: BlobParts<'_>) -> Result<(), TierError> {
+    async fn put_parts(&self, name: &str, parts: BlobParts<'_>) -> Result<(), StoreError> {
         self.0.put_parts(name, parts).await
     }
 
-    async fn list(&self, folder: &str) -> Result<Vec<(String, u64)>, TierError> {
+    async fn list(&self, folder: &str) -> Result<Vec<(String, u64)>, StoreError> {
         self.0.list(folder).await
     }
 
-    async fn delete(&self, names: Vec<String>) -> Result<(), TierError> {
+    async fn delete(&self, names: Vec<String>) -> Result<(), StoreError> {
         self.0.delete(names).await
     }
 }
@@ -52,7 +52,7 @@ impl Bucket for Dropping {
 #[tokio::test(start_paused = true)]
 async fn range_takes_one_request_and_resumes_at_the_next_byte() {
     let bucket = Arc::new(Dropping(Provider::in_memory(), Mutex::default()));
-    let log = Log::new(bucket.clone(), &TierMetrics::default());
+    let log = Log::new(bucket.clone(), &StoreMetrics::default());
     let (writer, _) = LogWriter::open(&log).await.unwrap();
     drop(writer.run(256, || 0));
     let value: Bytes = (0..3_500_000u32).map(|at| (at % 251) as u8).collect();

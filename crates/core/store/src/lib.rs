@@ -1,4 +1,4 @@
-//! Storage behind the pool: the backing store, and the policies for it and for origins.
+//! The backing store: a log and blobs in an object store, which outlive the nodes.
 //!
 //! ```text
 //! BUCKET/log/00000000000000000007          a batch of records that map keys to blobs
@@ -13,8 +13,7 @@
 //! - [`batch`], `replay`, [`LogWriter`], `compaction`: the log's format, and reading, appending to
 //!   and compacting it;
 //! - `reserve` and `reclaim`: writing and opening the log when the store is full;
-//! - `blob`, [`BlobReader`] and [`Backup`]: the format, reading and lifetime of a stored value;
-//! - [`policy`] and [`job`]: settings by key prefix.
+//! - `blob`, [`BlobReader`] and [`Backup`]: the format, reading and lifetime of a stored value.
 //!
 //! This crate knows nothing about nodes or the catalog.
 #![forbid(unsafe_code)]
@@ -28,11 +27,8 @@ mod compaction;
 mod error;
 mod health;
 mod http;
-pub mod job;
-pub mod kept;
 mod log;
 mod metrics;
-pub mod policy;
 mod progress;
 mod provider;
 mod reclaim;
@@ -45,9 +41,9 @@ pub use crate::{
     blob::PART,
     blob_reader::BlobReader,
     bucket::{BlobParts, Bucket, Pieces},
-    error::TierError,
+    error::StoreError,
     log::{Log, StoreUsage},
-    metrics::TierMetrics,
+    metrics::StoreMetrics,
     provider::Provider,
     replay::Index,
     writer::LogWriter,

@@ -22,7 +22,7 @@ use url::Url;
 use crate::{
     blob::{BLOBS, Blob},
     bucket::{BlobParts, Bucket, Pieces},
-    error::{TierError, with_timeout},
+    error::{StoreError, with_timeout},
     http::Http,
 };
 
@@ -98,7 +98,7 @@ impl Provider {
     }
 
     /// Starts reading an object or a range of it.
-    async fn open(&self, name: &str, range: Option<Range<u64>>) -> Result<Pieces, TierError> {
+    async fn open(&self, name: &str, range: Option<Range<u64>>) -> Result<Pieces, StoreError> {
         let options = GetOptions::default().with_range(range);
         let found = with_timeout(0, self.store.get_opts(&self.path(name)?, options)).await?;
         Ok(pieces(found))
@@ -110,7 +110,7 @@ impl Provider {
         &self,
         bytes: u64,
         request: impl Future<Output = object_store::Result<T>>,
-    ) -> Result<T, TierError> {
+    ) -> Result<T, StoreError> {
         match self.directory {
             Some(_) => with_timeout(bytes, request).await,
             None => Ok(request.await?),
@@ -121,7 +121,7 @@ impl Provider {
         &self,
         upload: &mut dyn MultipartUpload,
         mut parts: BlobParts<'_>,
-    ) -> Result<(), TierError> {
+    ) -> Result<(), StoreError> {
         let mut sent = 0;
         while let Some(part) = parts.try_next().await? {
             let part = PutPayload::from_iter(part);
@@ -133,8 +133,8 @@ impl Provider {
         self.watched(sent, upload.complete()).await.map(drop)
     }
 
-    fn path(&self, name: &str) -> Result<Path, TierError> {
-        Path::parse(format!("{}/{name}", self.root)).map_err(|_| TierError::Gone)
+    fn path(&self, name: &str) -> Result<Path, StoreError> {
+        Path::parse(format!("{}/{name}", self.root)).map_err(|_| StoreError::Gone)
     }
 }
 
@@ -147,7 +147,7 @@ impl fmt::Debug for Provider {
 
 #[async_trait]
 impl Bucket for Provider {
-    async fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Bytes, TierError> {
+    async fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Bytes, StoreError> {
         let pieces: Vec<Bytes> = self.open(name, range).await?.try_collect().await?;
         Ok(match &pieces[..] {
             [only] => only.clone(),
@@ -155,11 +155,11 @@ impl Bucket for Provider {
         })
     }
 
-    async fn stream(&self, name: &str, range: Range<u64>) -> Result<Pieces, TierError> {
+    async fn stream(&self, name: &str, range: Range<u64>) -> Result<Pieces, StoreError> {
         self.open(name, Some(range)).await
     }
 
-    async fn create(&self, name: &str, pieces: Vec<Bytes>) -> Result<bool, TierError> {
+    async fn create(&self, name: &str, pieces: Vec<Bytes>) -> Result<bool, StoreError> {
         let (path, payload) = (self.path(name)?, PutPayload::from_iter(pieces));
         self.watched(payload.content_length() as u64, async {
             match self
@@ -174,7 +174,7 @@ impl Bucket for Provider {
         .await
     }
 
-    async fn put_parts(&self, name: &str, parts: BlobParts<'_>) -> Result<(), TierError> {
+    async fn put_parts(&self, name: &str, parts: BlobParts<'_>) -> Result<(), StoreError> {
         let mut upload = with_timeout(0, self.store.put_multipart(&self.path(name)?)).await?;
         let sent = self.send(&mut *upload, parts).await;
         if sent.is_err() {
@@ -184,7 +184,7 @@ impl Bucket for Provider {
         sent
     }
 
-    async fn list(&self, folder: &str) -> Result<Vec<(String, u64)>, TierError> {
+    async fn list(&self, folder: &str) -> Result<Vec<(String, u64)>, StoreError> {
         let (mut listing, mut found) = (self.store.list(Some(&self.path(folder)?)), Vec::new());
         while let Some(object) = self.watched(0, listing.try_next()).await? {
             found.extend(
@@ -197,28 +197,28 @@ impl Bucket for Provider {
         Ok(found)
     }
 
-    async fn delete(&self, names: Vec<String>) -> Result<(), TierError> {
+    async fn delete(&self, names: Vec<String>) -> Result<(), StoreError> {
         let paths: Result<Vec<_>, _> = names.iter().map(|name| self.path(name)).collect();
         let mut deleted = self
             .store
             .delete_stream(stream::iter(paths?).map(Ok).boxed());
         loop {
             match self.watched(0, deleted.try_next()).await {
-                Ok(Some(_)) | Err(TierError::Gone) => {}
+                Ok(Some(_)) | Err(StoreError::Gone) => {}
                 end => return end.map(drop),
             }
         }
     }
 
-    async fn delete_unfinished_blobs(&self, term: u64) -> Result<(), TierError> {
+    async fn delete_unfinished_blobs(&self, term: u64) -> Result<(), StoreError> {
         let Some(folder) = self.directory.as_ref().map(|it| it.join(BLOBS)) else {
             return Ok(());
         };
         let deleting = task::spawn_blocking(move || delete_staged(&folder, term));
-        let deleted = async { deleting.await.map_err(TierError::unavailable) };
+        let deleted = async { deleting.await.map_err(StoreError::unavailable) };
         match with_timeout(0, deleted).await? {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(TierError::unavailable(error))
+                Err(StoreError::unavailable(error))
             }
             _ => Ok(()),
         }
@@ -247,8 +247,8 @@ fn pieces(found: GetResult) -> Pieces {
         // `object_store` would use a blocking task for every 8 KiB.
         GetResultPayload::File(file, _) => stream::try_unfold((file, found.range), |state| async {
             let read = task::spawn_blocking(move || read_piece(state.0, state.1)).await;
-            read.map_err(TierError::unavailable)?
-                .map_err(TierError::unavailable)
+            read.map_err(StoreError::unavailable)?
+                .map_err(StoreError::unavailable)
         })
         .boxed(),
     };

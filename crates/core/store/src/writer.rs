@@ -14,7 +14,7 @@ use crate::{
     batch::{self, IndexEntry},
     bucket::Bucket,
     compaction,
-    error::{FailureStreak, NO_FENCE, TierError},
+    error::{FailureStreak, NO_FENCE, StoreError},
     log::{Log, checkpoint_share},
     reclaim::{Reclaimer, list_blobs},
     replay::{Index, LOG, LogReplay, latest, name},
@@ -48,11 +48,13 @@ impl LogWriter {
     /// # Errors
     ///
     /// Fails if the log is corrupt, or the store does not support conditional writes.
-    pub async fn open(log: &Arc<Log>) -> Result<(Self, Index), TierError> {
+    pub async fn open(log: &Arc<Log>) -> Result<(Self, Index), StoreError> {
         let (mut failures, mut reclaimer) = (FailureStreak::default(), Reclaimer::default());
         loop {
             match Self::try_open(log, &mut reclaimer).await {
-                Err(error @ (TierError::Unavailable(_) | TierError::Full(_) | TierError::Gone)) => {
+                Err(
+                    error @ (StoreError::Unavailable(_) | StoreError::Full(_) | StoreError::Gone),
+                ) => {
                     failures.back_off("open the log", &error).await;
                 }
                 result => return result,
@@ -63,25 +65,28 @@ impl LogWriter {
     async fn try_open(
         log: &Arc<Log>,
         reclaimer: &mut Reclaimer,
-    ) -> Result<(Self, Index), TierError> {
-        let (bucket, id) = (&*log.bucket, random::u64().map_err(TierError::unavailable)?);
+    ) -> Result<(Self, Index), StoreError> {
+        let (bucket, id) = (
+            &*log.bucket,
+            random::u64().map_err(StoreError::unavailable)?,
+        );
         let listed = latest(bucket, LOG).await?;
         let replay = LogReplay::read(bucket, u64::MAX).await?;
         let (term, opening) = (replay.last + 1, batch::encode(id, 0, []));
         if replay.last < listed {
             // A sweep never leaves a gap, and the missing batch may have withdrawn any value.
             replay.confirm(bucket).await?;
-            return Err(TierError::Corrupt(name(LOG, term)));
+            return Err(StoreError::Corrupt(name(LOG, term)));
         }
         stall_point("open_log").await;
         let is_opened = loop {
             match append(bucket, term, &opening).await {
-                Err(TierError::Full(_)) => reclaimer.step(log, &replay).await?,
+                Err(StoreError::Full(_)) => reclaimer.step(log, &replay).await?,
                 result => break result?,
             }
         };
         if !is_opened {
-            return Err(TierError::Unavailable(
+            return Err(StoreError::Unavailable(
                 "another proxy is writing to the log".into(),
             ));
         }
@@ -91,7 +96,7 @@ impl LogWriter {
         let was_released = log.reserve.load(bucket).await?;
         while let Err(error) = Reserve::mark_in_use(bucket).await {
             match error {
-                TierError::Full(_) => reclaimer.step(log, &replay).await?,
+                StoreError::Full(_) => reclaimer.step(log, &replay).await?,
                 error => return Err(error),
             }
         }
@@ -155,7 +160,7 @@ impl LogWriter {
                 match append(&*self.log.bucket, number, &batch).await {
                     Ok(true) => break,
                     Ok(false) => return,
-                    Err(TierError::Full(_)) => {
+                    Err(StoreError::Full(_)) => {
                         if let Err(error) = self.free_space(number).await {
                             failures.back_off("free space for the log", &error).await;
                         }
@@ -170,7 +175,7 @@ impl LogWriter {
     }
 
     /// Frees space for the batch `number`, or waits briefly if nothing can be deleted.
-    async fn free_space(&self, number: u64) -> Result<(), TierError> {
+    async fn free_space(&self, number: u64) -> Result<(), StoreError> {
         let (log, bucket) = (&self.log, &*self.log.bucket);
         if log.reserve.release(bucket).await? {
             return Ok(());
@@ -186,7 +191,7 @@ impl LogWriter {
         }
         // Settle the keys only if not fenced: a successor may already have seen the blobs.
         match bucket.get(&name(LOG, number), None).await {
-            Err(TierError::Gone) => log.blobs_deleted(withdrawals.len()),
+            Err(StoreError::Gone) => log.blobs_deleted(withdrawals.len()),
             taken => drop(taken?),
         }
         Ok(())
@@ -234,7 +239,7 @@ async fn maintain_reserve(log: &Log) {
 }
 
 /// Removes the values without a blob from `index`, and queues their withdrawals.
-async fn withdraw_missing(log: &Log, index: &mut Index) -> Result<(), TierError> {
+async fn withdraw_missing(log: &Log, index: &mut Index) -> Result<(), StoreError> {
     let blobs = list_blobs(&*log.bucket).await?;
     let is_missing = |_: &Bytes, entry: &mut IndexEntry| !blobs.contains_key(&entry.blob.id());
     for (key, entry) in index.entries.extract_if(is_missing) {
@@ -245,13 +250,13 @@ async fn withdraw_missing(log: &Log, index: &mut Index) -> Result<(), TierError>
 }
 
 /// Writes `batch` under `number`. Returns false if another writer's batch has that number.
-async fn append(bucket: &dyn Bucket, number: u64, batch: &Bytes) -> Result<bool, TierError> {
+async fn append(bucket: &dyn Bucket, number: u64, batch: &Bytes) -> Result<bool, StoreError> {
     let name = name(LOG, number);
     let is_created = match bucket.create(&name, vec![batch.clone()]).await {
         // A full store fails before it checks the name.
-        Err(full @ TierError::Full(_)) => {
+        Err(full @ StoreError::Full(_)) => {
             return match bucket.get(&name, None).await {
-                Err(TierError::Gone) => Err(full),
+                Err(StoreError::Gone) => Err(full),
                 existing => Ok(existing? == batch),
             };
         }
@@ -264,13 +269,13 @@ async fn append(bucket: &dyn Bucket, number: u64, batch: &Bytes) -> Result<bool,
 ///
 /// Some stores allow only one write per second to a name, so only this request is retried. Opening
 /// the log again would hit the same limit, and leave another batch that is never swept.
-async fn check_fence(bucket: &dyn Bucket, term: u64, opening: &Bytes) -> Result<(), TierError> {
+async fn check_fence(bucket: &dyn Bucket, term: u64, opening: &Bytes) -> Result<(), StoreError> {
     let mut failures = FailureStreak::default();
     loop {
         match bucket.create(&name(LOG, term), vec![opening.clone()]).await {
             Ok(true) => return Err(NO_FENCE),
-            Ok(false) | Err(TierError::Full(_)) => return Ok(()),
-            Err(error @ TierError::Unavailable(_)) if failures.count < FENCE_RETRIES => {
+            Ok(false) | Err(StoreError::Full(_)) => return Ok(()),
+            Err(error @ StoreError::Unavailable(_)) if failures.count < FENCE_RETRIES => {
                 failures.back_off("check the log's fence", &error).await;
             }
             Err(error) => return Err(error),

@@ -8,7 +8,7 @@ use std::{
 use infinicache_host::clock;
 use parking_lot::Mutex;
 
-use crate::error::TierError;
+use crate::error::StoreError;
 
 /// How long a failure is reported if no later request of the same kind is made.
 const FAILURE_TTL: Duration = Duration::from_secs(30);
@@ -19,10 +19,10 @@ pub(crate) struct StoreHealth(Mutex<BTreeMap<&'static str, (Instant, String)>>);
 
 impl StoreHealth {
     /// Records the result of a request.
-    pub(crate) fn record<T>(&self, operation: &'static str, result: &Result<T, TierError>) {
+    pub(crate) fn record<T>(&self, operation: &'static str, result: &Result<T, StoreError>) {
         let mut failures = self.0.lock();
         match result {
-            Ok(_) | Err(TierError::Gone) => failures.remove(operation),
+            Ok(_) | Err(StoreError::Gone) => failures.remove(operation),
             Err(error) => failures.insert(operation, (clock::now(), error.to_string())),
         };
     }

@@ -10,7 +10,7 @@ use crate::{
     batch,
     blob::{BLOCK, Blob, block_range},
     bucket::{Bucket, Pieces},
-    error::{FailureStreak, TierError},
+    error::{FailureStreak, StoreError},
     replay::{LOG, name},
 };
 
@@ -56,9 +56,9 @@ impl BlobReader {
     ///
     /// # Errors
     ///
-    /// [`TierError::Gone`] or [`TierError::Corrupt`] if the value is lost, and
-    /// [`TierError::Unavailable`] if the store still fails after retries.
-    pub async fn next(&mut self) -> Result<Option<Bytes>, TierError> {
+    /// [`StoreError::Gone`] or [`StoreError::Corrupt`] if the value is lost, and
+    /// [`StoreError::Unavailable`] if the store still fails after retries.
+    pub async fn next(&mut self) -> Result<Option<Bytes>, StoreError> {
         if self.range.is_empty() {
             return Ok(None);
         }
@@ -70,10 +70,10 @@ impl BlobReader {
             };
             self.pieces = None;
             let has_progressed = mem::take(&mut self.has_progressed);
-            if matches!(error, TierError::Gone | TierError::Corrupt(_)) {
+            if matches!(error, StoreError::Gone | StoreError::Corrupt(_)) {
                 (self.block, self.rest) = Default::default();
                 // A missing blob is final. Damage may have happened in transit, so read it again.
-                if error == TierError::Gone || failures.count > 0 {
+                if error == StoreError::Gone || failures.count > 0 {
                     return Err(self.confirm_loss(error).await);
                 }
             } else if has_progressed {
@@ -85,7 +85,7 @@ impl BlobReader {
         }
     }
 
-    async fn read_block(&mut self) -> Result<Bytes, TierError> {
+    async fn read_block(&mut self) -> Result<Bytes, StoreError> {
         let (blob, number) = (self.blob, self.range.start / BLOCK);
         let values = block_range(number, blob.size);
         let stored = blob.stored_range(&values);
@@ -103,7 +103,7 @@ impl BlobReader {
                     }
                 };
                 let piece = pieces.try_next().await?;
-                self.rest = piece.ok_or_else(|| TierError::Corrupt(blob.name()))?;
+                self.rest = piece.ok_or_else(|| StoreError::Corrupt(blob.name()))?;
                 self.has_progressed = true;
             }
             let wanted = self.rest.len().min(length - self.block.len());
@@ -117,11 +117,11 @@ impl BlobReader {
 
     /// Returns `error` if the log is intact. An unmounted volume or a broken gateway also looks
     /// like a lost blob.
-    async fn confirm_loss(&mut self, error: TierError) -> TierError {
+    async fn confirm_loss(&mut self, error: StoreError) -> StoreError {
         let opening = self.bucket.get(&name(LOG, self.blob.term), None).await;
         match opening.ok().and_then(|it| batch::decode(it, drop)) {
             Some(_) => error,
-            None => TierError::Unavailable(
+            None => StoreError::Unavailable(
                 "both the blob and the log are missing from the backing store".into(),
             ),
         }

@@ -14,7 +14,7 @@ use prometheus_client::{
 
 use crate::{
     bucket::{BlobParts, Bucket, Pieces},
-    error::TierError,
+    error::StoreError,
     health::StoreHealth,
 };
 
@@ -22,14 +22,14 @@ type CounterFamily<const N: usize> = Family<[(&'static str, &'static str); N], C
 
 /// Request and byte counters. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub struct TierMetrics {
+pub struct StoreMetrics {
     requests: CounterFamily<2>,
     read: Counter,
     written: Counter,
     origins: OriginMetrics,
 }
 
-impl TierMetrics {
+impl StoreMetrics {
     /// Registers the metrics in `registry`.
     pub fn register(&self, registry: &mut Registry) {
         register_metrics! { registry, self;
@@ -59,10 +59,10 @@ impl TierMetrics {
     }
 }
 
-fn label<T>(result: &Result<T, TierError>) -> &'static str {
+fn label<T>(result: &Result<T, StoreError>) -> &'static str {
     match result {
         Ok(_) => "ok",
-        Err(TierError::Gone) => "absent",
+        Err(StoreError::Gone) => "absent",
         Err(_) => "error",
     }
 }
@@ -71,7 +71,7 @@ fn label<T>(result: &Result<T, TierError>) -> &'static str {
 #[derive(Clone, Debug)]
 pub(crate) struct MeteredBucket {
     pub(crate) bucket: Arc<dyn Bucket>,
-    pub(crate) metrics: TierMetrics,
+    pub(crate) metrics: StoreMetrics,
     pub(crate) health: Arc<StoreHealth>,
 }
 
@@ -79,8 +79,8 @@ impl MeteredBucket {
     fn record<T>(
         &self,
         operation: &'static str,
-        result: Result<T, TierError>,
-    ) -> Result<T, TierError> {
+        result: Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
         let labels = [("operation", operation), ("result", label(&result))];
         self.metrics.requests.get_or_create(&labels).inc();
         self.health.record(operation, &result);
@@ -90,16 +90,16 @@ impl MeteredBucket {
 
 #[async_trait]
 impl Bucket for MeteredBucket {
-    async fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Bytes, TierError> {
+    async fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Bytes, StoreError> {
         let bytes = self.record("get", self.bucket.get(name, range).await)?;
         self.metrics.read.inc_by(bytes.len() as u64);
         Ok(bytes)
     }
 
-    async fn stream(&self, name: &str, range: Range<u64>) -> Result<Pieces, TierError> {
+    async fn stream(&self, name: &str, range: Range<u64>) -> Result<Pieces, StoreError> {
         let pieces = self.record("get", self.bucket.stream(name, range).await)?;
         let metered = self.clone();
-        let record = move |piece: Result<Bytes, TierError>| match piece {
+        let record = move |piece: Result<Bytes, StoreError>| match piece {
             Ok(piece) => {
                 metered.metrics.read.inc_by(piece.len() as u64);
                 Ok(piece)
@@ -109,27 +109,27 @@ impl Bucket for MeteredBucket {
         Ok(pieces.map(record).boxed())
     }
 
-    async fn create(&self, name: &str, pieces: Vec<Bytes>) -> Result<bool, TierError> {
+    async fn create(&self, name: &str, pieces: Vec<Bytes>) -> Result<bool, StoreError> {
         self.metrics.record_sent(&pieces);
         self.record("put", self.bucket.create(name, pieces).await)
     }
 
-    async fn put_parts(&self, name: &str, parts: BlobParts<'_>) -> Result<(), TierError> {
+    async fn put_parts(&self, name: &str, parts: BlobParts<'_>) -> Result<(), StoreError> {
         let parts = parts
             .inspect_ok(|part| self.metrics.record_sent(part))
             .boxed();
         self.record("put", self.bucket.put_parts(name, parts).await)
     }
 
-    async fn list(&self, folder: &str) -> Result<Vec<(String, u64)>, TierError> {
+    async fn list(&self, folder: &str) -> Result<Vec<(String, u64)>, StoreError> {
         self.record("list", self.bucket.list(folder).await)
     }
 
-    async fn delete(&self, names: Vec<String>) -> Result<(), TierError> {
+    async fn delete(&self, names: Vec<String>) -> Result<(), StoreError> {
         self.record("delete", self.bucket.delete(names).await)
     }
 
-    async fn delete_unfinished_blobs(&self, term: u64) -> Result<(), TierError> {
+    async fn delete_unfinished_blobs(&self, term: u64) -> Result<(), StoreError> {
         self.bucket.delete_unfinished_blobs(term).await
     }
 }

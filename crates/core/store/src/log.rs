@@ -29,7 +29,7 @@ use crate::{
     blob::Blob,
     bucket::Bucket,
     health::StoreHealth,
-    metrics::{MeteredBucket, TierMetrics},
+    metrics::{MeteredBucket, StoreMetrics},
     reserve::{self, Reserve},
 };
 
@@ -108,7 +108,7 @@ pub struct StoreUsage {
 
 impl Log {
     /// Creates a handle for the log in `bucket`. A [`LogWriter`](crate::LogWriter) must open it.
-    pub fn new(bucket: Arc<dyn Bucket>, metrics: &TierMetrics) -> Arc<Self> {
+    pub fn new(bucket: Arc<dyn Bucket>, metrics: &StoreMetrics) -> Arc<Self> {
         let health = Arc::<StoreHealth>::default();
         let metered = MeteredBucket {
             bucket,

@@ -8,7 +8,7 @@ use infinicache_wire::Version;
 use crate::{
     batch::{self, IndexEntry, LogRecord},
     bucket::Bucket,
-    error::TierError,
+    error::StoreError,
 };
 
 pub(crate) const LOG: &str = "log";
@@ -65,7 +65,7 @@ pub(crate) struct LogReplay {
 impl LogReplay {
     /// Reads up to batch `until` or the first missing one. A batch may be missing because it was
     /// just swept, so the result is valid only after [`Self::confirm`].
-    pub(crate) async fn read(bucket: &dyn Bucket, until: u64) -> Result<Self, TierError> {
+    pub(crate) async fn read(bucket: &dyn Bucket, until: u64) -> Result<Self, StoreError> {
         let checkpoint = latest(bucket, CHECKPOINTS).await?;
         let first = (checkpoint > 0).then_some((CHECKPOINTS, checkpoint));
         let names = first
@@ -79,13 +79,13 @@ impl LogReplay {
         let (mut index, mut last) = (Index::default(), 0);
         while let Some((batch, name, number)) = batches.next().await {
             let batch = match batch {
-                Err(TierError::Gone) if number > checkpoint => break,
+                Err(StoreError::Gone) if number > checkpoint => break,
                 batch => batch?,
             };
             let applied = task::spawn_blocking(|| index.apply(batch)).await;
             index = applied
-                .map_err(TierError::unavailable)?
-                .ok_or(TierError::Corrupt(name))?;
+                .map_err(StoreError::unavailable)?
+                .ok_or(StoreError::Corrupt(name))?;
             last = number;
         }
         Ok(Self {
@@ -96,11 +96,11 @@ impl LogReplay {
     }
 
     /// Checks that there is no newer checkpoint, and thus that no sweep interfered with the read.
-    pub(crate) async fn confirm(&self, bucket: &dyn Bucket) -> Result<(), TierError> {
+    pub(crate) async fn confirm(&self, bucket: &dyn Bucket) -> Result<(), StoreError> {
         if fail_point("replay_confirmed") || latest(bucket, CHECKPOINTS).await? == self.checkpoint {
             return Ok(());
         }
-        Err(TierError::Unavailable(
+        Err(StoreError::Unavailable(
             "the log was compacted while it was being read".into(),
         ))
     }
@@ -114,7 +114,7 @@ pub(crate) fn name(folder: &str, number: u64) -> String {
 pub(crate) async fn numbers(
     bucket: &dyn Bucket,
     folder: &str,
-) -> Result<Vec<(u64, u64)>, TierError> {
+) -> Result<Vec<(u64, u64)>, StoreError> {
     let found = bucket.list(folder).await?.into_iter();
     Ok(found
         .filter_map(|(name, length)| Some((name.parse().ok()?, length)))
@@ -122,7 +122,7 @@ pub(crate) async fn numbers(
 }
 
 /// Returns the highest object number in a directory, or 0 if there is none.
-pub(crate) async fn latest(bucket: &dyn Bucket, folder: &str) -> Result<u64, TierError> {
+pub(crate) async fn latest(bucket: &dyn Bucket, folder: &str) -> Result<u64, StoreError> {
     Ok(numbers(bucket, folder)
         .await?
         .into_iter()

@@ -17,7 +17,7 @@ const BACKOFF: Backoff =
 
 /// An error from a backing store.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum TierError {
+pub enum StoreError {
     /// The request failed or timed out. A write may still take effect, at any later time.
     #[error("{0}")]
     Unavailable(String),
@@ -35,14 +35,14 @@ pub enum TierError {
     Unsupported(&'static str),
 }
 
-impl TierError {
+impl StoreError {
     /// Converts a library's error, appending any causes that its message does not already include.
     pub(crate) fn unavailable(error: impl Error) -> Self {
         Self::Unavailable(infinicache_origin::with_causes(error))
     }
 }
 
-impl From<object_store::Error> for TierError {
+impl From<object_store::Error> for StoreError {
     fn from(error: object_store::Error) -> Self {
         use object_store::Error::{NotFound, NotImplemented, Precondition};
         if let Some(cause) = out_of_space(&error) {
@@ -65,7 +65,7 @@ fn out_of_space<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a io::Error> {
 }
 
 /// The error for a store that cannot fence, where two proxies could append the same batch.
-pub(crate) const NO_FENCE: TierError = TierError::Unsupported(
+pub(crate) const NO_FENCE: StoreError = StoreError::Unsupported(
     "the backing store does not support conditional writes (create if absent)",
 );
 
@@ -75,14 +75,14 @@ pub(crate) fn allowed_silence(bytes: u64) -> Duration {
 }
 
 /// Awaits one step of a request, which shows no progress while it transfers `bytes`.
-pub(crate) async fn with_timeout<T, E: Into<TierError>>(
+pub(crate) async fn with_timeout<T, E: Into<StoreError>>(
     bytes: u64,
     request: impl Future<Output = Result<T, E>>,
-) -> Result<T, TierError> {
+) -> Result<T, StoreError> {
     let deadline = allowed_silence(bytes);
     match time::timeout(deadline, request).await {
         Ok(result) => result.map_err(Into::into),
-        Err(_) => Err(TierError::Unavailable(format!(
+        Err(_) => Err(StoreError::Unavailable(format!(
             "no response within {deadline:?}"
         ))),
     }
@@ -96,7 +96,7 @@ pub(crate) struct FailureStreak {
 
 impl FailureStreak {
     /// Waits before a retry of `step`. Failures are logged at exponentially growing intervals.
-    pub(crate) async fn back_off(&mut self, step: &'static str, error: &TierError) {
+    pub(crate) async fn back_off(&mut self, step: &'static str, error: &StoreError) {
         let wait = BACKOFF.after(self.count).next_delay();
         self.count = self.count.saturating_add(1);
         if self.count.is_power_of_two() {

@@ -18,7 +18,7 @@ use crate::{
     batch::{IndexEntry, LogRecord},
     blob::Blob,
     blob_reader::BlobReader,
-    error::TierError,
+    error::StoreError,
     log::{Log, LogState, Withdrawal, checkpoint_share},
 };
 
@@ -81,11 +81,11 @@ impl Backup {
     ///
     /// # Errors
     ///
-    /// Errors from the store or from `value`, or [`TierError::Gone`] if `value` ends early.
+    /// Errors from the store or from `value`, or [`StoreError::Gone`] if `value` ends early.
     pub async fn write(
         &self,
-        value: impl Stream<Item = Result<Bytes, TierError>> + Send + Unpin,
-    ) -> Result<(), TierError> {
+        value: impl Stream<Item = Result<Bytes, StoreError>> + Send + Unpin,
+    ) -> Result<(), StoreError> {
         let written = self.blob.write(&*self.log.bucket, value).await;
         self.log.reserve.record_blob(self.blob.size, &written);
         written

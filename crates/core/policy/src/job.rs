@@ -10,7 +10,10 @@ use infinicache_daemon::ByteSize;
 use infinicache_host::text::settings::split_comment;
 use infinicache_wire::NodeClass;
 
-use crate::policy::{self, CodeChoice, KeyPolicy};
+use crate::{
+    settings::{CodeChoice, KeyPolicy},
+    syntax,
+};
 
 const PREFIX: &str = "jobs/";
 
@@ -58,7 +61,7 @@ pub fn start(text: &str, name: &str, hints: JobHints, now: SystemTime) -> Result
         "a job's ttl must be between 1 second and 365 days"
     );
     ensure!(
-        !policy::parse(text)?
+        !syntax::parse(text)?
             .iter()
             .any(|it| is_running(it, name, now)),
         "job {name} is already running"
@@ -87,7 +90,7 @@ pub fn start(text: &str, name: &str, hints: JobHints, now: SystemTime) -> Result
         .chain([&*job.to_string(), ""])
         .collect::<Vec<_>>()
         .join("\n");
-    policy::parse(&text)?;
+    syntax::parse(&text)?;
     Ok((text, job.prefix))
 }
 
@@ -98,7 +101,7 @@ pub fn start(text: &str, name: &str, hints: JobHints, now: SystemTime) -> Result
 /// Fails if no job with this name is running.
 pub fn end(text: &str, name: &str, now: SystemTime) -> Result<String> {
     ensure!(
-        policy::parse(text)?
+        syntax::parse(text)?
             .iter()
             .any(|it| is_running(it, name, now)),
         "job {name} is not running"

@@ -13,7 +13,7 @@ use crate::{
     blob::{BLOBS, Blob},
     bucket::Bucket,
     compaction,
-    error::TierError,
+    error::StoreError,
     log::Log,
     replay::LogReplay,
 };
@@ -46,7 +46,7 @@ impl Reclaimer {
     }
 
     /// Frees some space by the cheapest remaining method, or waits briefly.
-    pub(crate) async fn step(&mut self, log: &Log, replay: &LogReplay) -> Result<(), TierError> {
+    pub(crate) async fn step(&mut self, log: &Log, replay: &LogReplay) -> Result<(), StoreError> {
         let bucket = &*log.bucket;
         if log.reserve.release(bucket).await? {
             return Ok(());
@@ -77,7 +77,7 @@ impl Reclaimer {
         &mut self,
         bucket: &dyn Bucket,
         mut live: Vec<&IndexEntry>,
-    ) -> Result<(), TierError> {
+    ) -> Result<(), StoreError> {
         let is_prompt = self.evicted < PROMPT_VALUES && self.evicted_bytes < PROMPT_BYTES;
         let is_due = self.next_eviction.take().is_some();
         if live.is_empty() || !is_prompt && !is_due {
@@ -111,7 +111,7 @@ impl Reclaimer {
 /// Returns the name of each blob in the store, by its term and sequence.
 pub(crate) async fn list_blobs(
     bucket: &dyn Bucket,
-) -> Result<HashMap<(u64, u64), String>, TierError> {
+) -> Result<HashMap<(u64, u64), String>, StoreError> {
     let listed = bucket.list(BLOBS).await?.into_iter();
     Ok(listed
         .filter_map(|(name, _)| Some((Blob::parse(&name)?, format!("{BLOBS}/{name}"))))
