@@ -3,6 +3,7 @@
 use std::{fs, net::SocketAddr, time::Duration};
 
 use futures_util::future::join_all;
+use redis::AsyncCommands;
 use rustix::process::Signal;
 use serde_json::Value as Json;
 
@@ -236,6 +237,10 @@ async fn full_disks_leave_only_copies_in_memory() {
         )
     })
     .await;
+    // That the disks have something that can be fetched again must not allow a move to evict anything else.
+    fs::write(it.scratch.0.join("origin/config"), "{}").unwrap();
+    it.run("warm --pin models/config").await;
+    it.until_at("models", [0, 2]).await;
     for number in 0..30 {
         it.s3
             .put(&format!("files/{number}"), &Value::new(number, MIB))
@@ -252,6 +257,42 @@ async fn full_disks_leave_only_copies_in_memory() {
             Some(Value::new(number, MIB))
         );
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn small_values_take_only_a_share_of_the_disks_chunks() {
+    let it = Setup::start("", |up| up.env("INFINICACHE_DEMOTE_AFTER", "1s")).await;
+    it.write_model("read", 4);
+    it.run("warm models/read/").await;
+    it.until_at("models", [0, 4 * SHARD]).await;
+    let chunks_and_limit = async || {
+        let nodes = it.cluster.pool().await.nodes.into_iter();
+        let disks = nodes.filter_map(|node| Some((node.chunks, node.max_chunks?)));
+        disks.fold((0, 0), |sum, node| (sum.0 + node.0, sum.1 + node.1))
+    };
+    let (model_chunks, limit) = chunks_and_limit().await;
+    let share = limit / 8;
+
+    // Each has two chunks, so half of them exceed the share.
+    let keys = Vec::from_iter((0..share).map(|number| format!("key-{number}")));
+    let mut redis = it.cluster.redis().await;
+    for batch in keys.chunks(500) {
+        let pairs = Vec::from_iter(batch.iter().map(|key| (key, "value")));
+        let () = redis.mset(&pairs).await.unwrap();
+    }
+    until("a small value has found no room", async || {
+        (it.metric("demotion_failures").await > 0).then_some(())
+    })
+    .await;
+    let small_chunks = chunks_and_limit().await.0 - model_chunks;
+    // Moves that run at the same time do not see each other.
+    let expected = share * 9 / 10..share * 11 / 10;
+    assert!(
+        expected.contains(&small_chunks),
+        "{small_chunks} of {limit}"
+    );
+    assert_eq!(redis.exists(&keys).await, Ok(share));
+    assert_eq!(it.whereabouts("models").await, [0, 4 * SHARD]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
