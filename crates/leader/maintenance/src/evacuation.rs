@@ -133,8 +133,9 @@ async fn move_chunks(cache: &Maintenance, object: &Arc<Object>) -> Result<u64, E
         let moving = async { move_somewhere(cache, object, index, &source, target?).await };
         let route = match moving.await {
             Ok(Moved::Gone) => break,
+            Ok(Moved::Rewritten) => return Ok(moved + object.stored_size()),
             Ok(Moved::Copied) => "direct",
-            Ok(_) => "relayed",
+            Ok(Moved::Rebuilt(_)) => "relayed",
             Err(Error::OutOfMemory(_)) if evict_if_shrinking(cache, object, &source) => break,
             // Otherwise the object would count as degraded, and be tried every second, until the scale-down times out.
             Err(Error::OutOfMemory(_)) if !source.is_draining() => {

@@ -42,7 +42,7 @@ pub(crate) enum Moved {
 }
 
 impl Maintenance {
-    /// Moves `object` to `destination`.
+    /// Moves `object` to `destination`. If that is a full disk, it may be rewritten in memory instead.
     ///
     /// # Errors
     ///
@@ -71,6 +71,9 @@ impl Maintenance {
                 {
                     return Err(Error::OutOfMemory("waiting for the pool to grow".into()));
                 }
+                if is_forced && let Some(moved) = self.spare_values(object, destination).await {
+                    return Ok(moved);
+                }
                 attempt(may_evict).await?
             }
             moved => moved?,
@@ -80,6 +83,31 @@ impl Maintenance {
             None if object.is_dead() => Ok(Moved::Gone),
             None => Err(Error::Unreachable("the object could not be moved".into())),
         }
+    }
+
+    /// Tries to move an object off its place on a full disk at the cost of colder copies, and then to free memory.
+    ///
+    /// Unread content fills the disks while the memory is empty. Without this, each disk node that leaves would cost
+    /// values that exist nowhere else, although the cache has room for them.
+    async fn spare_values(
+        &self,
+        object: &Arc<Object>,
+        destination: Destination<'_>,
+    ) -> Option<Moved> {
+        let own = self.objects.class_of(object);
+        let changes_class = matches!(destination, Destination::Class(class) if class != own);
+        if own.is_memory() || changes_class {
+            return None;
+        }
+        for (destination, may_evict) in [
+            (destination, MayEvict::ColderCopies),
+            (Destination::Class(NodeClass::Memory), MayEvict::Nothing),
+        ] {
+            if let Ok(Some(moved)) = self.attempt(object, destination, may_evict, true).await {
+                return Some(moved);
+            }
+        }
+        None
     }
 
     /// Returns `None` if nothing has moved, although nothing has failed.
