@@ -8,7 +8,7 @@ use rustix::process::Signal;
 use serde_json::Value as Json;
 
 use crate::{
-    cluster::{Cluster, Options, until},
+    cluster::{Cluster, Options, dbsize, until},
     minio::Minio,
     outside::infinicache,
     processes::{kill, ports},
@@ -293,6 +293,45 @@ async fn small_values_take_only_a_share_of_the_disks_chunks() {
     );
     assert_eq!(redis.exists(&keys).await, Ok(share));
     assert_eq!(it.whereabouts("models").await, [0, 4 * SHARD]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn small_values_that_are_never_evicted_can_use_their_whole_quota() {
+    let it = Setup::start(",quota=120MiB,evict=never", |up| {
+        up.env("INFINICACHE_DEMOTE_AFTER", "1s")
+    })
+    .await;
+    // This fills the disks, and the quota is larger than the memory.
+    it.write_model("large", 56);
+    it.load("large", 56).await;
+    let size = 60 << 10;
+    for number in 0..110 * MIB / size {
+        let value = Value::new(number as u32, size);
+        it.s3.put(&format!("files/{number}"), &value).await;
+    }
+    let [in_memory, on_disk] = it.whereabouts("files").await;
+    assert_eq!(in_memory + on_disk, 110 * MIB / size * size);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_values_move_to_disk_after_small_ones_have_filled_the_memory() {
+    let it = Setup::start("", |up| up.memory("8MiB")).await;
+    let mut redis = it.cluster.redis().await;
+    let mut written = 0;
+    // Each further batch shows demotion once more that it has nothing to move.
+    let mut batches_that_evicted = 0;
+    while batches_that_evicted < 30 {
+        let keys = (written..written + 100).map(|number| format!("small-{number}"));
+        let pairs = Vec::from_iter(keys.map(|key| (key, vec![0_u8; 2000])));
+        let () = redis.mset(&pairs).await.unwrap();
+        written += 100;
+        batches_that_evicted += u32::from(dbsize(&mut redis).await < written);
+    }
+    for number in 0..60 {
+        let value = Value::new(number, MIB);
+        it.s3.put(&format!("files/{number}"), &value).await;
+    }
+    assert_eq!(it.whereabouts("files").await.iter().sum::<u64>(), 60 * MIB);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

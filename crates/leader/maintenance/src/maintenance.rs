@@ -71,10 +71,7 @@ impl Maintenance {
 
     /// Queues an object for repair or evacuation.
     pub fn enqueue(&self, object: &Arc<Object>, damage: Damage) {
-        let priority = Priority {
-            loss: self.objects.loss(object),
-            would_be_lost: self.would_be_lost(object),
-        };
+        let priority = Priority::new(self.objects.loss(object), self.would_be_lost(object));
         self.repairs.add(object, damage, priority);
     }
 

@@ -51,9 +51,15 @@ pub(crate) async fn run(
     let code = object.code();
     let mut moved = None;
     if !own.is_memory() && may_stay_in(cache, object, own) {
-        let staying = cache.relocate(object, Destination::Class(own), cause);
-        moved = staying.await.ok();
-    } else if !own.is_memory() && cause == Cause::Repair && gives_way(cache, object) {
+        moved = match cache.relocate(object, Destination::Class(own), cause).await {
+            Ok(moved) => Some(moved),
+            Err(Error::OutOfMemory(_)) => None,
+            // A repair has the time to try again, so a slow disk must not push cold content into memory.
+            Err(error) if cause == Cause::Repair => return Err(error),
+            Err(_) => None,
+        };
+    }
+    if moved.is_none() && !own.is_memory() && cause == Cause::Repair && gives_way(cache, object) {
         return Ok(Moved::Gone);
     }
     let moved = match moved {
@@ -85,7 +91,7 @@ fn may_stay_in(cache: &Maintenance, object: &Object, class: NodeClass) -> bool {
         && has_free_space(cache, object, class).is_some_and(|is_free| is_free || !fits_in_memory())
 }
 
-/// Parks or evicts an object whose class is being removed, if it could only move to memory by evicting warmer ones.
+/// Parks or evicts an object that cannot stay in its class, if it could only move to memory by evicting warmer ones.
 /// Returns whether it did. Otherwise the content of the disks would push out all that is in use.
 fn gives_way(cache: &Maintenance, object: &Arc<Object>) -> bool {
     let objects = &cache.objects;

@@ -15,6 +15,7 @@ pub(crate) mod worker;
 use std::{
     cmp::Reverse,
     collections::BTreeMap,
+    ops::Bound::{self, Excluded, Unbounded},
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -41,9 +42,22 @@ fn backoff(kind: Damage) -> Backoff {
 /// What is at stake for an object. The highest goes first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Priority {
-    pub(crate) loss: Loss,
-    /// True if the members that stay cannot serve it.
-    pub(crate) would_be_lost: bool,
+    /// True if waiting could cost what cannot return or was promised. Otherwise values that survive anyway would use up
+    /// a short notice, and a pinned model would be lost.
+    is_urgent: bool,
+    loss: Loss,
+    would_be_lost: bool,
+}
+
+impl Priority {
+    /// Returns the priority of an object with the rank `loss`. It `would_be_lost` if the members that stay cannot serve it.
+    pub(crate) fn new(loss: Loss, would_be_lost: bool) -> Self {
+        Self {
+            is_urgent: loss.is_irreplaceable() || would_be_lost && loss >= Loss::Pinned,
+            loss,
+            would_be_lost,
+        }
+    }
 }
 
 /// The place of an object in a queue. The lowest goes first.
@@ -296,8 +310,25 @@ impl RepairQueue {
     }
 
     fn take(&self, kind: Damage) -> Option<Arc<Object>> {
+        self.take_after(kind, Unbounded)
+    }
+
+    /// Takes the first object in a queue that has a lower priority than `priority`.
+    fn take_below(&self, kind: Damage, priority: Priority) -> Option<Arc<Object>> {
+        let last_of_priority = QueuePosition {
+            priority: Reverse(priority),
+            has_failed: true,
+            margin: usize::MAX,
+            is_cold: true,
+            arrival: u64::MAX,
+        };
+        self.take_after(kind, Excluded(last_of_priority))
+    }
+
+    fn take_after(&self, kind: Damage, after: Bound<QueuePosition>) -> Option<Arc<Object>> {
         let mut state = self.state.lock();
-        while let Some((_, object)) = state.queue(kind).pop_first() {
+        while let Some((&place, _)) = state.queue(kind).range((after, Unbounded)).next() {
+            let object = state.queue(kind).remove(&place)?;
             let address = object.as_ptr().addr();
             let Some(object) = object.upgrade().filter(|object| !object.is_dead()) else {
                 state.remove(address);
@@ -316,6 +347,12 @@ impl RepairQueue {
             return Some(object);
         }
         None
+    }
+
+    fn priority_of(&self, object: &Arc<Object>) -> Priority {
+        let state = self.state.lock();
+        let entry = state.entries.get(&address(object));
+        entry.map_or_else(Priority::default, |entry| entry.priority)
     }
 
     /// Records that an object was processed or no longer exists.
@@ -434,8 +471,9 @@ mod tests {
         let queue = RepairQueue::default();
         let ascending = [
             (Loss::Refetchable, true),
-            (Loss::Pinned, true),
+            (Loss::Pinned, false),
             (Loss::OnlyCopy, false),
+            (Loss::Pinned, true),
             (Loss::OnlyCopy, true),
             (Loss::NeverEvicted, false),
             (Loss::Unflushed, false),
@@ -445,10 +483,7 @@ mod tests {
             queue.add(
                 &object,
                 Damage::Draining,
-                Priority {
-                    loss,
-                    would_be_lost,
-                },
+                Priority::new(loss, would_be_lost),
             );
             object
         });
@@ -467,10 +502,7 @@ mod tests {
             queue.add(
                 &object,
                 Damage::Draining,
-                Priority {
-                    loss,
-                    would_be_lost,
-                },
+                Priority::new(loss, would_be_lost),
             );
             object
         });

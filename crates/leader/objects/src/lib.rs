@@ -51,7 +51,7 @@ pub use crate::{
         backup_requests::{BackupClaim, BackupRequests},
         growth::Growth,
         open_writes::{Migration, PartWrite, ReserveMode},
-        pressure::Pressures,
+        pressure::{Pressure, Pressures},
         promotions::Promotions,
         sizing::{WAKE_PERCENT, chunk_fits, within},
     },

@@ -15,7 +15,7 @@ use std::{
 use futures_util::{StreamExt, stream};
 use infinicache_engine::Error;
 use infinicache_host::{backoff::Backoff, clock, task};
-use infinicache_objects::Object;
+use infinicache_objects::{Object, Pressure};
 use infinicache_pool::Member;
 use infinicache_wire::NodeClass;
 use tokio::{task::JoinSet, time};
@@ -36,7 +36,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
 
 /// How long small values are passed over after one has found no room. They would otherwise hold up the large ones.
-const SMALL_VALUES_PAUSE: Duration = Duration::from_secs(1);
+const SMALL_VALUES_PAUSE: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(10));
+
+/// The least time between two searches that find nothing to move, although each write that lacks space asks for one.
+const SEARCH_PAUSE: Duration = Duration::from_millis(5);
 
 /// The demotion task and its settings.
 #[derive(Clone)]
@@ -53,6 +56,7 @@ struct Round<'a> {
     cause: Cause,
     /// The slower classes, in order.
     lower: &'a [NodeClass],
+    pressure: &'a Pressure,
     has_failed: AtomicBool,
     /// True once a small value has found no room.
     skips_small_values: AtomicBool,
@@ -81,64 +85,74 @@ impl Demotion {
         let pressure = self.cache.pressures.of(class);
         let mut backoff = RETRY;
         let mut idle_backoff = RETRY;
+        let mut small_values_pause = SMALL_VALUES_PAUSE;
         let mut small_values_wait_until = clock::now();
+        let until_write_lacks_space = |pause| time::timeout(pause, pressure.waiting.notified());
         loop {
             let mut lower = self.cache.placement.classes();
             lower.retain(|it| *it > class);
+            let is_due = !lower.is_empty() && self.cache.objects.check_open().is_ok();
+            let fullest = is_due.then(|| self.fullest(class, pressure.take_wanted()));
+            let fullest = fullest.flatten();
+            let demand = pressure.demand();
+            let may_move_small = clock::now() >= small_values_wait_until;
+            let cold = fullest.as_ref().and_then(|(member, bytes)| {
+                let coldest = |with_small_values| self.coldest(member, *bytes, with_small_values);
+                match (may_move_small, demand) {
+                    (false, _) => coldest(false),
+                    (true, None) => coldest(true),
+                    // Thousands of small moves would take longer than the writes wait.
+                    (true, Some(_)) => coldest(false).or_else(|| coldest(true)),
+                }
+            });
+            // This is no failure of the disks: as soon as a large value is in memory, writes must wait for its move.
+            let has_only_small_values = fullest.is_some() && cold.is_none() && !may_move_small;
+            drop(fullest);
             // Tolerate a few failures: a single node failure is enough to fail a round.
-            let works = !lower.is_empty() && backoff.failures() < 3;
+            let works = !lower.is_empty() && backoff.failures() < 3 && !has_only_small_values;
             pressure.set_wait_limit(if works {
                 self.wait_limit
             } else {
                 Duration::ZERO
             });
-            let is_due = !lower.is_empty() && self.cache.objects.check_open().is_ok();
-            let skips_small_values = clock::now() < small_values_wait_until;
-            let cold =
-                is_due.then(|| self.coldest(class, pressure.take_wanted(), skips_small_values));
-            let demand = pressure.demand();
-            let until_write_waits = |pause| time::timeout(pause, pressure.waiting.notified());
-            let Some(cold) = cold.flatten() else {
-                if skips_small_values && demand.is_some() {
-                    // Only small values are left to move, so the writes should stop waiting.
-                    backoff.sleep().await;
-                } else {
-                    drop(until_write_waits(clock::until_tick(POLL_INTERVAL)).await);
+            let Some(cold) = cold else {
+                if has_only_small_values {
+                    time::sleep(SEARCH_PAUSE).await;
                 }
+                drop(until_write_lacks_space(clock::until_tick(POLL_INTERVAL)).await);
                 continue;
             };
             let round = Round {
                 cause: demand.map_or(Cause::Settling, Cause::Writes),
                 lower: &lower,
+                pressure: &pressure,
                 has_failed: false.into(),
                 skips_small_values: false.into(),
             };
             let has_moved = self.demote_all(cold, &round).await;
             let should_skip = round.skips_small_values.into_inner();
             if should_skip {
-                small_values_wait_until = clock::now() + SMALL_VALUES_PAUSE;
+                if has_moved {
+                    small_values_pause.reset();
+                }
+                small_values_wait_until = clock::now() + small_values_pause.next_delay();
             }
             if has_moved {
                 backoff.reset();
                 idle_backoff.reset();
-                pressure.record_progress();
+            } else if should_skip {
+                // The other objects get their turn at once.
             } else if demand.is_none() {
                 // This says nothing about a move on behalf of a write, so writes must go on waiting for one.
-                drop(until_write_waits(idle_backoff.next_delay()).await);
-            } else if !should_skip {
+                drop(until_write_lacks_space(idle_backoff.next_delay()).await);
+            } else {
                 backoff.sleep().await;
             }
         }
     }
 
-    /// Returns the objects to demote from the fullest member, if it has less free space than its
-    /// headroom or `wanted` bytes. The references are weak, so that eviction still frees memory.
-    fn coldest(
-        &self,
-        class: NodeClass,
-        wanted: u64,
-        skips_small_values: bool,
-    ) -> Option<Vec<Weak<Object>>> {
+    /// Returns the fullest member and the bytes that it lacks, if it has less free space than its headroom or `wanted`.
+    fn fullest(&self, class: NodeClass, wanted: u64) -> Option<(Arc<Member>, u64)> {
         let shortfall = |member: &Member| {
             let (memory, headroom) = (
                 &member.memory,
@@ -153,9 +167,18 @@ impl Demotion {
             .filter_map(|it| it.member)
             .map(|it| (shortfall(&it), it));
         let (bytes, fullest) = members.filter(|it| it.0 > 0).max_by_key(|it| it.0)?;
-        let writes = self.cache.objects.writes();
-        let is_wanted = |object: &Object| !(skips_small_values && writes.is_small_value(object));
-        let coldest = |bytes| self.cache.room.coldest(&fullest, bytes, is_wanted);
+        Some((fullest, bytes))
+    }
+
+    /// Returns a batch of objects to demote from `member`, which lacks `bytes`. The references are weak, so that eviction
+    /// still frees memory.
+    fn coldest(
+        &self,
+        member: &Member,
+        bytes: u64,
+        with_small_values: bool,
+    ) -> Option<Vec<Weak<Object>>> {
+        let coldest = |bytes| self.cache.room.coldest(member, bytes, with_small_values);
         let cold = coldest(bytes.min(BATCH_BYTES)).or_else(|| coldest(1))?;
         Some(cold.iter().map(Arc::downgrade).collect())
     }
@@ -182,6 +205,9 @@ impl Demotion {
                 } else {
                     round.has_failed.store(true, Relaxed);
                 }
+            }
+            if object.is_dead() {
+                round.pressure.record_progress();
             }
             object.is_dead()
         };

@@ -18,7 +18,7 @@ use infinicache_engine::Error;
 use infinicache_host::{backoff::Backoff, task};
 use infinicache_objects::{Loss, Object, Placement};
 use infinicache_wire::NodeClass;
-use tokio::time;
+use tokio::{task::coop::consume_budget, time};
 use tracing::debug;
 
 use crate::{
@@ -127,6 +127,7 @@ impl Settling {
         };
         let is_small = !class.is_memory() && cache.objects.writes().is_small_value(&object);
         if is_small && !small_values_fit.load(Relaxed) {
+            consume_budget().await;
             return false;
         }
         let moving = cache.relocate(&object, Destination::Class(class), Cause::Settling);

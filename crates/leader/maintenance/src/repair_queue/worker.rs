@@ -7,7 +7,7 @@ use infinicache_host::backoff::Backoff;
 use infinicache_objects::{Damage, Object};
 use tokio::time::{self, Instant};
 
-use super::RepairQueue;
+use super::{Priority, RepairQueue};
 
 /// The backoff after consecutive failures.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
@@ -15,12 +15,15 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_
 /// A consumer of one queue.
 ///
 /// If the pool has no target node, every queued object fails, and there may be a million. The
-/// worker therefore has its own backoff in addition to that of each object.
+/// worker therefore has its own backoff in addition to that of each object. Meanwhile it takes objects of a lower
+/// priority, because a few that always fail would otherwise keep all workers from those.
 pub(crate) struct Worker {
     queue: Arc<RepairQueue>,
     kind: Damage,
     backoff: Backoff,
     not_before: Instant,
+    /// The priority of the last object that has failed.
+    failing: Priority,
 }
 
 impl Worker {
@@ -30,11 +33,17 @@ impl Worker {
             kind,
             backoff: BACKOFF,
             not_before: Instant::now(),
+            failing: Priority::default(),
         }
     }
 
     /// Waits for the first object. The caller must then call `done` or `failed`.
     pub(crate) async fn next(&self) -> Arc<Object> {
+        if Instant::now() < self.not_before
+            && let Some(object) = self.queue.take_below(self.kind, self.failing)
+        {
+            return object;
+        }
         time::sleep_until(self.not_before).await;
         self.queue.next(self.kind).await
     }
@@ -48,15 +57,16 @@ impl Worker {
     /// Records that processing an object failed, and schedules a retry.
     pub(crate) fn failed(&mut self, object: &Arc<Object>, error: &Error) {
         self.not_before = Instant::now() + self.backoff.next_delay();
+        self.failing = self.queue.priority_of(object);
         self.queue.failed(object, self.kind, error);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use infinicache_objects::fixture;
+    use infinicache_objects::{Loss, fixture};
 
-    use super::{super::Priority, *};
+    use super::*;
 
     const OBJECTS: usize = 1000;
 
@@ -86,6 +96,19 @@ mod tests {
         let minute = Duration::from_secs(60);
         assert!(time::timeout(minute, working).await.is_err());
         assert!((60..80).contains(&attempts), "{attempts}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn objects_that_keep_failing_do_not_hold_up_a_lower_rank() {
+        let (queue, _objects) = repair_queue();
+        let page = fixture::object("page", 2048, (2, 2), None);
+        let priority = Priority::new(Loss::Refetchable, false);
+        queue.add(&page, Damage::Draining, priority);
+        let mut worker = Worker::new(queue, Damage::Draining);
+        let first = worker.next().await;
+        assert!(!Arc::ptr_eq(&first, &page));
+        worker.failed(&first, &Error::NoWrite);
+        assert!(Arc::ptr_eq(&worker.next().await, &page));
     }
 
     #[tokio::test(start_paused = true)]

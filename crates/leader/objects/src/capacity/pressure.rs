@@ -37,7 +37,7 @@ pub struct Pressures(Mutex<BTreeMap<NodeClass, Arc<Pressure>>>);
 #[derive(Debug, Default)]
 pub struct Pressure {
     state: Mutex<PressureState>,
-    /// Notified when a write waits for space.
+    /// Notified when a write lacks space.
     pub waiting: Notify,
     /// Notified when a write finds nothing to evict, so that migrations release their values.
     pub blocked: Notify,
@@ -96,8 +96,9 @@ impl Pressure {
             .state
             .lock()
             .admit(bytes, since, clock::now(), may_evict);
+        // Also if it does not wait, because demotion may have something to move again.
+        self.waiting.notify_one();
         if waits {
-            self.waiting.notify_one();
             let _ = time::timeout(POLL, member.memory.freed()).await;
         }
         waits

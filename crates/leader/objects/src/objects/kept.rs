@@ -259,14 +259,14 @@ impl Room {
         }
     }
 
-    /// Returns the coldest objects that would free `bytes` on `member`, among those that can be demoted and that `is_wanted`.
+    /// Returns the coldest objects that would free `bytes` on `member`, among those that can be demoted.
     pub fn coldest(
         &self,
         member: &Member,
         bytes: u64,
-        is_wanted: impl Fn(&Object) -> bool,
+        with_small_values: bool,
     ) -> Option<Vec<Arc<Object>>> {
-        self.reservations.coldest(member, bytes, is_wanted)
+        self.reservations.coldest(member, bytes, with_small_values)
     }
 
     /// Returns the objects that are read so often that they should return to memory.

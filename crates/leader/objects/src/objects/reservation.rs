@@ -402,24 +402,24 @@ impl Reservations {
         members.filter(is_full).map(|it| it.id).collect()
     }
 
-    /// Returns the coldest objects that would free `bytes` on `member`, among those that can be demoted and that `is_wanted`.
+    /// Returns the coldest objects that would free `bytes` on `member`, among those that can be demoted.
     pub(crate) fn coldest(
         &self,
         member: &Member,
         bytes: u64,
-        is_wanted: impl Fn(&Object) -> bool,
+        with_small_values: bool,
     ) -> Option<Vec<Arc<Object>>> {
         let short = Shortfall::new([(member.id, bytes)]);
         let wanted = Wanted {
             level: member.class.level(),
-            order: Order::Move,
+            order: Order::Move { with_small_values },
             now: short.clone(),
             in_all: short,
             at_best: Shortfall::default(),
         };
         let full = self.full_members();
         let eviction_class = |object: &Arc<Object>| match object.key().len() {
-            ..=MAX_KEY_LEN_ON_DISK if is_wanted(object) => {
+            ..=MAX_KEY_LEN_ON_DISK => {
                 defer_unless_full(self.eviction().class_for_demotion(object), object, &full)
             }
             _ => EvictionClass::Never,

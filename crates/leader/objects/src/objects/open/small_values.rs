@@ -21,26 +21,31 @@ impl Writes {
         retention.base_loss(object).is_small_value(object.size())
     }
 
-    /// Restricts a write outside memory to free space, if it has a small value.
+    /// Restricts a write outside memory to free space, if it brings a small value there.
     ///
     /// # Errors
     ///
     /// [`Error::OutOfMemory`] if small values have used up their share of its class.
     pub(super) fn limit_small_value(&self, write: &mut OpenWrite) -> Result<(), Error> {
         let catalog = &self.deletes.metadata.catalog;
-        let is_small = match (write.migration, write.size) {
-            // By the object, because a head is empty whatever the size of its value.
-            (Some(_), _) => catalog
-                .peek(&write.key)
-                .is_some_and(|object| self.is_small_value(&object)),
-            (None, Some(size)) => self.reservations.loss_of(write).is_small_value(size),
+        let level = write.class.level();
+        let is_limited = match (write.migration, write.size) {
+            // By the object, because a head is empty whatever the size of its value. One that is on this level already
+            // adds no chunks, and must be repaired like any other.
+            (Some(_), _) => catalog.peek(&write.key).is_some_and(|object| {
+                self.is_small_value(&object) && object.residence.level_on_nodes() != Some(level)
+            }),
+            // The room that the cache states for what is never evicted includes the disks, so it must not be refused here.
+            (None, Some(size)) => {
+                let loss = self.reservations.loss_of(write);
+                loss.is_small_value(size) && !loss.is_kept()
+            }
             (None, None) => false,
         };
-        if !is_small || fail_point("small_values_displace_nothing") {
+        if !is_limited || fail_point("small_values_displace_nothing") {
             return Ok(());
         }
         write.is_optional = true;
-        let level = write.class.level();
         let members = self.deletes.quorum.members.all();
         let of_level = members.iter().filter(|it| it.class.level() == level);
         let max_chunks: Option<u64> = of_level.map(|it| it.memory.max_chunks()).sum();

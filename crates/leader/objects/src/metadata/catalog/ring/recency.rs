@@ -29,11 +29,17 @@ pub(super) enum Queue {
     Copies,
     Values,
     Kept,
+    /// Small values are apart, because millions of them can stay in memory while demotion looks for other objects.
+    SmallValues,
+    SmallKept,
 }
+
+/// The number of variants of [`Queue`].
+const QUEUES: usize = 5;
 
 /// Objects on nodes, lowest stamp first in each [`Queue`].
 #[derive(Debug, Default)]
-pub(super) struct Queues([BTreeSet<Position>; 3]);
+pub(super) struct Queues([BTreeSet<Position>; QUEUES]);
 
 /// The set of objects that an iteration visits.
 #[derive(Clone, Copy, Debug)]
@@ -47,8 +53,8 @@ pub enum Scope<'a> {
 /// The order of an iteration.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Order {
-    /// All objects by their stamps.
-    Move,
+    /// All objects by their stamps, or all but the small values.
+    Move { with_small_values: bool },
     /// The evictable objects by their stamps, except that recently used values come last. At most
     /// this many of those are visited.
     Evict { max_recent: usize },
@@ -76,7 +82,7 @@ pub(super) struct LastUse {
 pub(super) struct ColdestFirst {
     order: Order,
     /// The position in each kind of queue.
-    after: [Bound<Position>; 3],
+    after: [Bound<Position>; QUEUES],
     requeues_left: usize,
     visited: usize,
     skipped: VecDeque<u32>,
@@ -91,12 +97,14 @@ pub(super) enum Step {
 }
 
 impl Queue {
-    /// Returns the queue of the objects with the rank `loss`.
-    pub(super) fn of(loss: Loss) -> Self {
-        match loss {
-            Loss::Refetchable => Self::Copies,
-            Loss::BackedUp | Loss::OnlyCopy => Self::Values,
-            Loss::Pinned | Loss::NeverEvicted | Loss::Unflushed => Self::Kept,
+    /// Returns the queue of the objects of `size` bytes with the rank `loss`.
+    pub(super) fn of(loss: Loss, size: u64) -> Self {
+        match (loss, loss.is_small_value(size)) {
+            (Loss::Refetchable, _) => Self::Copies,
+            (Loss::BackedUp | Loss::OnlyCopy, false) => Self::Values,
+            (Loss::BackedUp | Loss::OnlyCopy, true) => Self::SmallValues,
+            (Loss::Pinned | Loss::NeverEvicted | Loss::Unflushed, false) => Self::Kept,
+            (Loss::Pinned | Loss::NeverEvicted | Loss::Unflushed, true) => Self::SmallKept,
         }
     }
 }
@@ -116,7 +124,7 @@ impl ColdestFirst {
     pub(super) fn new(order: Order, first: u64) -> Self {
         Self {
             order,
-            after: [Included((first, 0)); 3],
+            after: [Included((first, 0)); QUEUES],
             requeues_left: MAX_REQUEUED,
             visited: 0,
             skipped: VecDeque::new(),
@@ -137,11 +145,22 @@ impl ColdestFirst {
                     .filter_map(|it| it.of(queue).range(rest).next());
                 heads.min().map(|it| (*it, queue as usize))
             };
-            let (mut refetchable, mut value) = (head(Queue::Copies), head(Queue::Values));
+            let with_small_values = !matches!(
+                self.order,
+                Order::Move {
+                    with_small_values: false
+                }
+            );
+            let head_of_both = |large, small| {
+                let small = with_small_values.then(|| head(small)).flatten();
+                head(large).into_iter().chain(small).min()
+            };
+            let mut refetchable = head(Queue::Copies);
+            let mut value = head_of_both(Queue::Values, Queue::SmallValues);
             let mut kept = None;
             match &mut self.order {
-                Order::Move if self.visited == MAX_VISITED_TO_MOVE => return None,
-                Order::Move => kept = head(Queue::Kept),
+                Order::Move { .. } if self.visited == MAX_VISITED_TO_MOVE => return None,
+                Order::Move { .. } => kept = head_of_both(Queue::Kept, Queue::SmallKept),
                 Order::Colder { before, max_values } => {
                     let is_colder = |((queued, _), _): &(Position, usize)| queued < before;
                     refetchable = refetchable.filter(is_colder);
@@ -216,8 +235,8 @@ mod tests {
 
     #[test]
     fn recent_values_are_evicted_last_and_kept_ones_only_move() {
-        use Queue::{Copies, Kept, Values};
-        let kinds = [Kept, Copies, Values, Values, Copies, Values];
+        use Queue::{Copies, Kept, SmallKept, SmallValues, Values};
+        let kinds = [Kept, Copies, Values, SmallValues, Copies, Values, SmallKept];
         let positions = (0..).zip(kinds).map(|(at, it)| (it, (u64::from(at), at)));
         let queues = [queues(&Vec::from_iter(positions))];
         let last_use = |slot| LastUse {
@@ -228,7 +247,9 @@ mod tests {
             let mut coldest = ColdestFirst::new(order, 0);
             Vec::from_iter(iter::from_fn(|| coldest.next(&queues, last_use)))
         };
-        assert_eq!(steps(Order::Move), [0, 1, 2, 3, 4, 5].map(Visit));
+        let moved = |with_small_values| steps(Order::Move { with_small_values });
+        assert_eq!(moved(true), [0, 1, 2, 3, 4, 5, 6].map(Visit));
+        assert_eq!(moved(false), [0, 1, 2, 4, 5].map(Visit));
         assert_eq!(steps(Order::default()), [1, 2, 4, 3, 5].map(Visit));
         let limited = steps(Order::Evict { max_recent: 1 });
         assert_eq!(limited, [1, 2, 4, 3].map(Visit));
