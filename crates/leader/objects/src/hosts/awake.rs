@@ -73,7 +73,8 @@ impl AwakeHosts {
             sleeping.sort_by_key(|it| !it.waking);
             sleeping.truncate(code.width().saturating_sub(counted.width(code.parity())));
             let now = clock::now();
-            let must_wait = hosts.code(code).is_none() || hosts.members().count() < code.width();
+            let must_wait =
+                counted.surviving_code(code).is_none() || hosts.members().count() < code.width();
             let until = if must_wait { deadline } else { now };
             let ensure = |it: &&Usable| nodes.availability().ensure(it.node, until);
             join_all(sleeping.iter().map(ensure)).await;

@@ -131,7 +131,12 @@ impl Ledger {
             }
         };
         let all = self.taken(settings, |_, _| true);
-        self.was_full |= all > usable(self.room);
+        // A page without parity is whole on one node, which is chosen by how full it is, and not by the size of the page.
+        let has_coarse_pages = settings.page_bytes * 4 > settings.swarm.node_memory;
+        let pages = self.taken(settings, |content, _| {
+            matches!(content, None | Some(Content::Origin))
+        });
+        self.was_full |= all > usable(self.room) || has_coarse_pages && pages > 0;
         self.were_disks_full |= settings.swarm.disks > 0 && all > usable(settings.disk_room());
         let mut room = self.room;
         // A write with `class=disk` evicts there, however empty the memory is.
