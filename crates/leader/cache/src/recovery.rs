@@ -328,7 +328,7 @@ async fn recover_from_view(
 ) -> Result<(Recovered, Losses), RetryReason> {
     stall_point("take_inventories").await;
     let nodes = &cache.features.nodes;
-    let epoch = cache.objects.epoch();
+    let (epoch, began) = (cache.objects.epoch(), clock::now());
     // Instances outside the view may have missed deletes, so their chunks must be ignored.
     let members: Vec<Arc<Member>> = nodes
         .members()
@@ -392,6 +392,19 @@ async fn recover_from_view(
     if cache.objects.epoch() != epoch && !fail_point("evidence_of_one_epoch") {
         return Err(RetryReason::PromisesInDoubt);
     }
+    // Members that have left for another leader are silent here, and so count as lost in the end. Without them, this
+    // leader would report their values as lost, and open with an empty cache.
+    let is_deserted = || {
+        let is_present = |member: &&Arc<Member>| nodes.members().get(member.id).is_some();
+        let present = responders.iter().filter(is_present);
+        let votes = present.filter(|member| !is_learner(member)).count();
+        let prepare = nodes.prepare_phase().current();
+        let has_rival = |prepare: &Prepare| prepare.sees_other_leader(began);
+        votes < read_quorum(voters.len(), view.parity) && prepare.as_ref().is_some_and(has_rival)
+    };
+    if is_deserted() {
+        return Err(RetryReason::PromisesInDoubt);
+    }
 
     nodes.membership().inherit_view(view, &responders);
     let committed = time::timeout(VIEW_DEADLINE, first_view_committed(cache));
@@ -399,6 +412,9 @@ async fn recover_from_view(
         // Nothing may be served or freed before the view is committed. Otherwise a later leader
         // could use the old view, and accept chunks that this recovery ignored.
         warn!("timed out committing this leader's first view");
+        return Err(RetryReason::PromisesInDoubt);
+    }
+    if is_deserted() {
         return Err(RetryReason::PromisesInDoubt);
     }
     if !nodes.prepare_phase().close(epoch) && !fail_point("evidence_of_one_epoch") {
