@@ -113,10 +113,16 @@ impl ReadThrough {
             return self.read_pages(caller, found, range).await;
         }
         let read = caller.read(found, range.clone()).await;
-        if matches!(read, Ok(Some(_))) || !object.residence.is_backed_up() {
+        if !object.residence.is_backed_up() {
             return read;
         }
-        self.read_pages(caller, found, range).await
+        let Ok(Some(reader)) = read else {
+            return self.read_pages(caller, found, range).await;
+        };
+        let (parking, object) = (self.shared.parking.clone(), Arc::downgrade(object));
+        let rest =
+            move |sent| parking.read_backup(&object.upgrade()?, range.start + sent..range.end);
+        Ok(Some(reader.or_else(rest)))
     }
 
     #[boxed]
@@ -133,7 +139,11 @@ impl ReadThrough {
                 if let Some(page) = self.only_page(record)
                     && let Ok(Some(reader)) = caller.read(&page, range.clone()).await
                 {
-                    return Ok(Some(reader));
+                    let (cache, record) = (self.without_locks(), record.clone());
+                    let rest = move |sent| {
+                        Some(cache.read_origin(&record, range.start + sent..range.end, false))
+                    };
+                    return Ok(Some(reader.or_else(rest)));
                 }
                 Some(self.read_origin(record, range, false))
             }

@@ -19,8 +19,14 @@ pub struct ObjectReader {
     length: u64,
     /// The first pieces, which were read when the reader was created.
     first: Option<Vec<Bytes>>,
+    /// The number of bytes that it has returned.
+    offset: u64,
+    fallback: Option<Fallback>,
     metrics: Arc<Metrics>,
 }
+
+/// Returns the bytes from an offset in the reader's range on, from another copy.
+type Fallback = Box<dyn FnOnce(u64) -> Option<Chunks> + Send + Sync>;
 
 enum Tier {
     Nodes(ValueReader, WriteId),
@@ -40,18 +46,44 @@ impl ObjectReader {
     ///
     /// Fails if the rest of the value cannot be read from its tier.
     pub async fn next(&mut self) -> Result<Option<Vec<Bytes>>, Error> {
-        let pieces = match (self.first.take(), &mut self.tier) {
-            (Some(first), _) => Some(first),
-            (None, Tier::Nodes(reader, write)) => reader.next().await.inspect_err(|error| {
-                warn!(%write, %error, "read failed in the middle of a value");
-            })?,
-            (None, Tier::Pages(chunks)) => chunks.get_mut().try_next().await?,
+        let pieces = match self.first.take() {
+            Some(first) => Some(first),
+            None => self.next_in_tier().await?,
         };
         if let Some(pieces) = &pieces {
             let bytes = pieces.iter().map(|piece| piece.len() as u64).sum();
             self.metrics.traffic.add_bytes_out(bytes);
+            self.offset += bytes;
         }
         Ok(pieces)
+    }
+
+    /// Lets the reader continue with `rest` if the nodes fail in the middle of the value. Its reply has begun by then, so
+    /// it cannot be repeated. `rest` gets the number of bytes that were returned.
+    #[must_use]
+    pub fn or_else(
+        mut self,
+        rest: impl FnOnce(u64) -> Option<Chunks> + Send + Sync + 'static,
+    ) -> Self {
+        self.fallback = Some(Box::new(rest));
+        self
+    }
+
+    async fn next_in_tier(&mut self) -> Result<Option<Vec<Bytes>>, Error> {
+        loop {
+            let (error, write) = match &mut self.tier {
+                Tier::Pages(chunks) => return Ok(chunks.get_mut().try_next().await?),
+                Tier::Nodes(reader, write) => match reader.next().await {
+                    Ok(pieces) => return Ok(pieces),
+                    Err(error) => (error, *write),
+                },
+            };
+            let Some(rest) = self.fallback.take().and_then(|rest| rest(self.offset)) else {
+                warn!(%write, %error, "read failed in the middle of a value");
+                return Err(error);
+            };
+            self.tier = Tier::Pages(Mutex::new(rest));
+        }
     }
 }
 
@@ -97,6 +129,8 @@ impl Objects {
             first: chunks.try_next().await?,
             tier: Tier::Pages(Mutex::new(chunks)),
             length,
+            offset: 0,
+            fallback: None,
             metrics: self.shared.metrics.clone(),
         })
     }
@@ -124,6 +158,8 @@ impl Objects {
                     tier: Tier::Nodes(reader, found.write()),
                     length,
                     first,
+                    offset: 0,
+                    fallback: None,
                     metrics: self.shared.metrics.clone(),
                 }));
             }
