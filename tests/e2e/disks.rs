@@ -314,6 +314,29 @@ async fn small_values_that_are_never_evicted_can_use_their_whole_quota() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn small_values_overflow_to_disk_if_memory_has_nothing_to_evict() {
+    let it = Setup::start(",quota=64MiB,evict=never", |up| up.memory("1MiB")).await;
+    let mut redis = it.cluster.redis().await;
+    let mut written = 0;
+    let exceeds_share = async || {
+        let nodes = it.cluster.pool().await.nodes.into_iter();
+        let disks = nodes.filter_map(|node| Some((node.chunks, node.max_chunks?)));
+        let (chunks, limit) = disks.fold((0, 0), |sum, node| (sum.0 + node.0, sum.1 + node.1));
+        chunks > limit / 8 + 500
+    };
+    while !exceeds_share().await {
+        let mut pipeline = redis::pipe();
+        for number in written..written + 500 {
+            pipeline.set(format!("files/{number}"), "value").ignore();
+        }
+        pipeline.exec_async(&mut redis).await.unwrap();
+        written += 500;
+    }
+    let () = redis.set("plain", "value").await.unwrap();
+    assert_eq!(dbsize(&mut redis).await, written + 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_values_move_to_disk_after_small_ones_have_filled_the_memory() {
     let it = Setup::start("", |up| up.memory("8MiB")).await;
     let mut redis = it.cluster.redis().await;

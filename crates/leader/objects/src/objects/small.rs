@@ -128,7 +128,11 @@ impl Objects {
         let role = object_key.role;
         let mut write = OpenWrite::new(id, key.clone(), role, code, Some(size), members.clone());
         write.reserve_mode = ReserveMode::Whole;
-        let opened = writes.open_write(write).await?;
+        let opened = match writes.open_write(write).await {
+            // An upload can overflow to the next class.
+            Err(Error::OutOfMemory(_)) if placement.has_classes() => return Ok(None),
+            opened => opened?,
+        };
         let attempt = AbortGuard {
             objects: self,
             write: opened.write,

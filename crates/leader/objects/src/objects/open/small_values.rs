@@ -35,10 +35,12 @@ impl Writes {
             (Some(_), _) => catalog.peek(&write.key).is_some_and(|object| {
                 self.is_small_value(&object) && object.residence.level_on_nodes() != Some(level)
             }),
-            // The room that the cache states for what is never evicted includes the disks, so it must not be refused here.
+            // A write must not be refused while the disks have room. It overflows only if memory has nothing to evict, and
+            // the room that the cache states for what is never evicted includes the disks.
             (None, Some(size)) => {
                 let loss = self.reservations.loss_of(write);
-                loss.is_small_value(size) && !loss.is_kept()
+                let overflows = || self.placement.classes_for(&write.key)[0] < write.class;
+                loss.is_small_value(size) && !loss.is_kept() && !overflows()
             }
             (None, None) => false,
         };
