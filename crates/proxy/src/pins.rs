@@ -42,7 +42,7 @@ use self::{
 };
 pub use self::{preload_file::check_preload_file, preloads::is_declared_pin};
 
-/// How often the list's version is checked.
+/// How often the list's version and the size of the pinned pages are checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The backoff after rounds that have left a pin incomplete.
@@ -210,14 +210,16 @@ impl PinKeeper {
 
     /// Returns how often pinned pages have been lost, or a write has left them out.
     fn gaps(&self) -> u64 {
-        self.cache.room().pinned_removals() + self.cache.uncached_pinned_writes()
+        self.cache.room().pinned_losses() + self.cache.uncached_pinned_writes()
     }
 
-    /// Waits until there have been more gaps than `known`.
+    /// Waits until there have been more gaps than `known`, or pinned pages are deleted. A reader that replaces them with
+    /// a new version leaves no gap.
     async fn until_gap(&self, known: u64) {
+        let complete = self.cache.room().kept().pinned_bytes;
         loop {
             time::sleep(RETRY.first()).await;
-            if self.gaps() > known {
+            if self.gaps() > known || self.cache.room().kept().pinned_bytes < complete {
                 return;
             }
         }

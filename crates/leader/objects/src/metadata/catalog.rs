@@ -406,9 +406,9 @@ impl Catalog {
         self.ring.lock().kept
     }
 
-    /// Returns how often pinned bytes have left the nodes.
-    pub(crate) fn pinned_removals(&self) -> u64 {
-        self.ring.lock().pinned_removals
+    /// Returns how often pinned bytes have been lost with their chunks.
+    pub(crate) fn pinned_losses(&self) -> u64 {
+        self.ring.lock().pinned_losses
     }
 
     /// Returns the number of chunks that small values have in the classes of `level`.

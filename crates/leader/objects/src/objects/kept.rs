@@ -274,9 +274,9 @@ impl Room {
         &self.metadata.promotions
     }
 
-    /// Returns how often pinned bytes have left the nodes.
-    pub fn pinned_removals(&self) -> u64 {
-        self.metadata.catalog.pinned_removals()
+    /// Returns how often pinned bytes have been lost with their chunks.
+    pub fn pinned_losses(&self) -> u64 {
+        self.metadata.catalog.pinned_losses()
     }
 
     /// Returns the time since a value was last evicted or parked for lack of space.

@@ -46,8 +46,8 @@ pub(super) struct Ring {
     levels: [Queues; NodeClass::LEVELS],
     /// The number of chunks that small values have in the classes of each level.
     pub(super) small_chunks: [u64; NodeClass::LEVELS],
-    /// How often pinned bytes have left the nodes.
-    pub(super) pinned_removals: u64,
+    /// How often pinned bytes have been lost with their chunks.
+    pub(super) pinned_losses: u64,
     retention: Arc<Retention>,
     pub(super) kept: KeptUsage,
     pub(super) kept_chunks: ChunkSizes,
@@ -123,15 +123,15 @@ impl Ring {
             return;
         };
         self.ordered.remove(object, slot);
-        self.count_removal(object, slot);
+        self.count_loss(object, slot);
         self.vacate(object, slot);
     }
 
-    fn count_removal(&mut self, object: &Object, slot: u32) {
+    fn count_loss(&mut self, object: &Object, slot: u32) {
         let was_pinned = self.losses[slot as usize] == Loss::Pinned
             && object.has_origin_bytes()
             && !object.residence.is_parked();
-        self.pinned_removals += u64::from(was_pinned);
+        self.pinned_losses += u64::from(was_pinned && object.is_lost());
     }
 
     fn vacate(&mut self, object: &Object, slot: u32) {
@@ -147,7 +147,7 @@ impl Ring {
         };
         self.ordered.set(object, to);
         if object.residence.is_parked() {
-            self.count_removal(previous, to);
+            self.count_loss(previous, to);
         }
         self.vacate(previous, to);
         self.unindex(object, from);
