@@ -19,19 +19,27 @@ pub struct ObjectReader {
     length: u64,
     /// The first pieces, which were read when the reader was created.
     first: Option<Vec<Bytes>>,
-    /// The number of bytes that it has returned.
-    offset: u64,
-    fallback: Option<Fallback>,
     metrics: Arc<Metrics>,
 }
 
-/// Returns the bytes from an offset in the reader's range on, from another copy.
-type Fallback = Box<dyn FnOnce(u64) -> Option<Chunks> + Send + Sync>;
-
 enum Tier {
     Nodes(ValueReader, WriteId),
+    NodesWithCopy(Box<WithCopy>),
     /// A parked value or an origin's object. The mutex only makes the reader `Sync`.
     Pages(Mutex<Chunks>),
+}
+
+/// A read from the nodes that can continue from another copy.
+struct WithCopy {
+    reader: ValueReader,
+    /// The number of bytes that `reader` has returned.
+    offset: u64,
+    /// Returns the bytes of the copy from an offset in the reader's range on.
+    rest: Box<dyn Fn(u64) -> Option<Chunks> + Send + Sync>,
+}
+
+fn length_of(pieces: &[Bytes]) -> u64 {
+    pieces.iter().map(|piece| piece.len() as u64).sum()
 }
 
 impl ObjectReader {
@@ -46,44 +54,47 @@ impl ObjectReader {
     ///
     /// Fails if the rest of the value cannot be read from its tier.
     pub async fn next(&mut self) -> Result<Option<Vec<Bytes>>, Error> {
-        let pieces = match self.first.take() {
-            Some(first) => Some(first),
-            None => self.next_in_tier().await?,
+        let pieces = match (self.first.take(), &mut self.tier) {
+            (Some(first), _) => Some(first),
+            (None, Tier::Nodes(reader, write)) => reader.next().await.inspect_err(|error| {
+                warn!(%write, %error, "read failed in the middle of a value");
+            })?,
+            (None, Tier::NodesWithCopy(read)) => match read.reader.next().await {
+                Ok(pieces) => {
+                    read.offset += pieces.as_deref().map_or(0, length_of);
+                    pieces
+                }
+                Err(error) => {
+                    let chunks = (read.rest)(read.offset).ok_or(error)?;
+                    self.tier = Tier::Pages(Mutex::new(chunks));
+                    return Box::pin(self.next()).await;
+                }
+            },
+            (None, Tier::Pages(chunks)) => chunks.get_mut().try_next().await?,
         };
         if let Some(pieces) = &pieces {
-            let bytes = pieces.iter().map(|piece| piece.len() as u64).sum();
-            self.metrics.traffic.add_bytes_out(bytes);
-            self.offset += bytes;
+            self.metrics.traffic.add_bytes_out(length_of(pieces));
         }
         Ok(pieces)
     }
 
-    /// Lets the reader continue with `rest` if the nodes fail in the middle of the value. Its reply has begun by then, so
-    /// it cannot be repeated. `rest` gets the number of bytes that were returned.
+    /// Lets a new reader continue with `rest` if the nodes fail in the middle of the value. Its reply has begun by then,
+    /// so it cannot be repeated. `rest` gets the number of bytes that were returned.
     #[must_use]
-    pub fn or_else(
-        mut self,
-        rest: impl FnOnce(u64) -> Option<Chunks> + Send + Sync + 'static,
-    ) -> Self {
-        self.fallback = Some(Box::new(rest));
+    pub fn or_else(mut self, rest: impl Fn(u64) -> Option<Chunks> + Send + Sync + 'static) -> Self {
+        let offset = self.first.as_deref().map_or(0, length_of);
+        self.tier = match self.tier {
+            Tier::Nodes(reader, _) if offset < self.length => {
+                let rest = Box::new(rest);
+                Tier::NodesWithCopy(Box::new(WithCopy {
+                    reader,
+                    offset,
+                    rest,
+                }))
+            }
+            tier => tier,
+        };
         self
-    }
-
-    async fn next_in_tier(&mut self) -> Result<Option<Vec<Bytes>>, Error> {
-        loop {
-            let (error, write) = match &mut self.tier {
-                Tier::Pages(chunks) => return Ok(chunks.get_mut().try_next().await?),
-                Tier::Nodes(reader, write) => match reader.next().await {
-                    Ok(pieces) => return Ok(pieces),
-                    Err(error) => (error, *write),
-                },
-            };
-            let Some(rest) = self.fallback.take().and_then(|rest| rest(self.offset)) else {
-                warn!(%write, %error, "read failed in the middle of a value");
-                return Err(error);
-            };
-            self.tier = Tier::Pages(Mutex::new(rest));
-        }
     }
 }
 
@@ -129,8 +140,6 @@ impl Objects {
             first: chunks.try_next().await?,
             tier: Tier::Pages(Mutex::new(chunks)),
             length,
-            offset: 0,
-            fallback: None,
             metrics: self.shared.metrics.clone(),
         })
     }
@@ -158,8 +167,6 @@ impl Objects {
                     tier: Tier::Nodes(reader, found.write()),
                     length,
                     first,
-                    offset: 0,
-                    fallback: None,
                     metrics: self.shared.metrics.clone(),
                 }));
             }
