@@ -7,6 +7,7 @@ origin, and could not tell a trainer's current step from a higher one that it ha
 from __future__ import annotations
 
 import errno
+import functools
 import logging
 import random
 import time
@@ -110,9 +111,7 @@ class Follower:
         while True:
             step = self._step()
             try:
-                # A failure in one rank is one in all.
-                with Group(self._group):
-                    return step, read(f"{SCHEME}{self._directory}/{step}")
+                return step, Group(self._group).run(functools.partial(read, f"{SCHEME}{self._directory}/{step}"))
             except Exception as error:
                 if self._should_retry(error, delays):
                     continue

@@ -3,13 +3,27 @@
 from __future__ import annotations
 
 import contextlib
+import traceback
 from collections.abc import Callable, Iterator
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 import torch
 import torch.distributed as dist
 
 T = TypeVar("T")
+
+
+class _Report(NamedTuple):
+    """One rank's part of a check that has found a failure."""
+
+    failure: str | None
+    # Whether the rank has left the call of `Group.run`.
+    has_returned: bool
+
+
+def _first_failure(reports: list[_Report]) -> RuntimeError:
+    rank, failure = next((rank, report.failure) for rank, report in enumerate(reports) if report.failure)
+    return RuntimeError(f"rank {rank} of the group failed: {failure}")
 
 
 class Group:
@@ -41,19 +55,44 @@ class Group:
 
     def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> None:
         if error is None:
-            self._check()
+            self.check()
         elif self._is_in_step and isinstance(error, Exception | GeneratorExit):
             with contextlib.suppress(RuntimeError):
-                self._check("it stopped iterating" if isinstance(error, GeneratorExit) else repr(error))
+                self.check("it stopped iterating" if isinstance(error, GeneratorExit) else repr(error))
 
-    def _check(self, failure: str | None = None) -> None:
+    def check(self, failure: str | None = None) -> None:
+        """Raises RuntimeError if any rank has failed."""
         if self.size == 1:
             return
         self._is_in_step = False
         if self.any(failure is not None):
-            rank, reason = next((rank, reason) for rank, reason in enumerate(self._gather(failure)) if reason)
-            raise RuntimeError(f"rank {rank} of the group failed: {reason}")
+            raise _first_failure(self._gather(_Report(failure, has_returned=False)))
         self._is_in_step = True
+
+    def run(self, call: Callable[[], T]) -> T:
+        """Runs `call` in each rank, and raises an exception in all if it fails in one.
+
+        Unlike a `with` block, `call` may use the process group through a `Group` of its own.
+        """
+        if self.size == 1:
+            return call()
+        try:
+            result = call()
+        except Exception as error:
+            # An iterator that the traceback keeps open would otherwise report its end during a later operation.
+            traceback.clear_frames(error.__traceback__)
+            with contextlib.suppress(RuntimeError):
+                self._wait_for_returns(repr(error))
+            raise
+        self._wait_for_returns(None)
+        return result
+
+    def _wait_for_returns(self, failure: str | None) -> None:
+        """Joins the checks of the ranks that are still in the call of `run`, until all have left it."""
+        while self.any(failure is not None):
+            reports = self._gather(_Report(failure, has_returned=True))
+            if all(report.has_returned for report in reports):
+                raise _first_failure(reports)
 
     def any(self, flag: bool) -> bool:
         """Returns whether the flag is set in any rank. It does not check for failures."""
@@ -70,7 +109,7 @@ class Group:
     @contextlib.contextmanager
     def collective(self) -> Iterator[None]:
         """Surrounds one collective operation. If that fails, the ranks cannot be told."""
-        self._check()
+        self.check()
         self._is_in_step = False
         yield
         self._is_in_step = True
@@ -92,6 +131,12 @@ class Group:
         assert self._group
         with self.collective():
             dist.broadcast(tensor, dist.get_global_rank(self._group, rank), self._group)
+
+    def add_up(self, tensor: torch.Tensor) -> None:
+        """Replaces a tensor on `device` with the sum of those of all ranks."""
+        if self.size > 1:
+            with self.collective():
+                dist.all_reduce(tensor, group=self._group)
 
     def once(self, call: Callable[[], T]) -> T:
         """Runs `call` in the first rank. All get its result, or its OSError or ValueError."""

@@ -1,7 +1,9 @@
 """Replicas follow the steps that a trainer publishes."""
 
 import contextlib
+import datetime
 import errno
+import functools
 import itertools
 import os
 import subprocess
@@ -311,6 +313,34 @@ def shard_and_follow(path: str) -> None:
 
 def test_ranks_publish_without_gathering_and_follow_in_step(path: str) -> None:
     with job(2, shard_and_follow, path) as processes:
+        wait(processes)
+
+
+def fail_between_collectives(path: str) -> None:
+    dist.init_process_group("gloo", timeout=datetime.timedelta(seconds=20))
+    group = dist.group.WORLD
+    save(f"{path}/1", weights(1), keep=1, group=group)
+
+    def read(faults: list[str], url: str) -> dict[str, torch.Tensor]:
+        fault = faults.pop() if faults and dist.get_rank() == 1 else None
+        if fault == "before the load":
+            raise ConnectionResetError
+        # The exception's traceback keeps this iterator open.
+        tensors = iterate(url, group=group)
+        first = next(tensors)
+        if fault == "during the load":
+            raise ConnectionResetError
+        return dict([first, *tensors])
+
+    for fault in "before the load", "during the load":
+        step, tensors = next(follow(path, functools.partial(read, [fault]), group=group))
+        assert step == 1
+        assert_same(tensors, weights(1))
+    dist.barrier()
+
+
+def test_ranks_retry_together_if_one_fails_outside_of_their_load(path: str) -> None:
+    with job(2, fail_between_collectives, path) as processes:
         wait(processes)
 
 
