@@ -13,6 +13,8 @@ from ._dtensor import is_dtensor, local_tensor
 from ._group import Group
 from ._sharded_tensor import gather_shards, is_sharded_tensor
 
+_RANKS_DIFFER = "all ranks must save tensors with the same names, dtypes and shapes"
+
 
 @dataclasses.dataclass(frozen=True)
 class Description:
@@ -44,13 +46,23 @@ class GivenTensors:
         """Describes the tensors. Raises TypeError or ValueError if the values of one are out of reach."""
         self._tensors = tensors
         self._group = group
-        self.descriptions = {name: _describe(name, tensors[name], group) for name in tensors}
+        own_names = list(tensors)
+        names, self._may_communicate = group.once(lambda: (own_names, _may_be_lazy(tensors)))
+        if set(names) != set(own_names):
+            raise ValueError(_RANKS_DIFFER)
+        self.descriptions = {name: _describe(name, self._access(name), group) for name in names}
         if group.once(lambda: self.descriptions) != self.descriptions:
-            raise ValueError("all ranks must save tensors with the same names, dtypes and shapes")
+            raise ValueError(_RANKS_DIFFER)
+
+    def _access(self, name: str) -> Any:
+        # A rank that has failed would never join the mapping's collective.
+        if self._may_communicate:
+            self._group.check()
+        return self._tensors[name]
 
     def read(self, name: str, *, is_wanted: bool) -> torch.Tensor | None:
         """Returns the whole tensor in contiguous main memory, or None if only another rank wants it."""
-        tensor = self._tensors[name]
+        tensor = self._access(name)
         if Description.of(tensor) != self.descriptions[name]:
             raise ValueError(f"{name}: its dtype or shape changed during the save")
         if is_sharded_tensor(tensor):
@@ -99,7 +111,7 @@ def _local_parts(tensor: Any) -> list[torch.Tensor]:
 
 def _may_be_lazy(tensors: Mapping[str, Any]) -> bool:
     """Returns False if the mapping certainly holds all its tensors at once."""
-    return type(tensors).__getitem__ is not dict.__getitem__
+    return type(tensors).__getitem__ is not dict.__getitem__ or hasattr(tensors, "__missing__")
 
 
 def first_names(tensors: Mapping[str, Any]) -> dict[str, str]:

@@ -35,14 +35,12 @@ def gather_shards(name: str, tensor: Any, group: Group, *, is_wanted: bool) -> t
     # PyTorch has checked that the shards do not overlap.
     if sum(math.prod(sizes) for _, sizes in holders) != math.prod(tensor.shape):
         raise ValueError(f"{name} is a ShardedTensor: pass a group with all ranks that have its shards")
-    whole = torch.empty(tensor.shape, dtype=tensor.dtype, device="cpu") if is_wanted else None
-    for (offsets, sizes), rank in holders.items():
-        shard = torch.empty(sizes, dtype=tensor.dtype, device=group.device)
-        if rank == group.rank:
-            shard.copy_(own[offsets, sizes])
-        if group.size > 1 and shard.numel():
-            # As bytes, because no backend supports every dtype.
-            group.broadcast(shard.view(-1).view(torch.uint8), rank)
-        if whole is not None:
-            whole[tuple(slice(offset, offset + size) for offset, size in zip(offsets, sizes, strict=True))] = shard
-    return whole
+    # One sum of bytes, because a broadcast of each shard would take as many collectives as there are ranks. Only one
+    # rank sets each byte, so the sum is exact for every dtype.
+    data = torch.zeros(math.prod(tensor.shape) * tensor.dtype.itemsize, dtype=torch.uint8, device=group.device)
+    whole = data.view(tensor.dtype).view(tensor.shape)
+    for (offsets, sizes), shard in own.items():
+        if holders[offsets, sizes] == group.rank:
+            whole[tuple(slice(at, at + size) for at, size in zip(offsets, sizes, strict=True))].copy_(shard)
+    group.add_up(data)
+    return whole.cpu() if is_wanted else None

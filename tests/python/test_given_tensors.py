@@ -1,5 +1,6 @@
 """`save` stores every tensor that it is given, also if the tensors are lazy, offloaded or sharded."""
 
+import datetime
 import random
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -43,6 +44,19 @@ class LazyDict(Tensors):
         return super().__getitem__(name).clone()
 
 
+class MissingDict(Tensors):
+    """Has the `__getitem__` of `dict`, but no entries."""
+
+    def __init__(self, lazy: Lazy) -> None:
+        self._lazy = lazy
+
+    def __missing__(self, name: str) -> torch.Tensor:
+        return self._lazy[name]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._lazy)
+
+
 class Offloaded(torch.Tensor):
     """A tensor without an address, whose values appear when an operation needs them."""
 
@@ -76,6 +90,7 @@ MAPPINGS: dict[str, Callable[[Tensors], Mapping[str, torch.Tensor]]] = {
     "new tensors": lambda tensors: Lazy(tensors, lambda name: tensors[name].clone()),
     "subclass of dict": LazyDict,
     "one buffer": through_one_buffer,
+    "dict with __missing__": lambda tensors: MissingDict(through_one_buffer(tensors)),
     "offloaded": lambda tensors: {name: Offloaded(tensor) for name, tensor in tensors.items()},
 }
 
@@ -156,6 +171,22 @@ def save_gathered_on_access(path: str, weights: Tensors, mesh: DeviceMesh) -> No
     assert_same(load(path), weights)
 
 
+def fail_between_accesses(path: str, weights: Tensors, mesh: DeviceMesh) -> None:
+    """No rank may enter the mapping's next collective once another has given up."""
+    shards = {name: distribute_tensor(tensor, mesh, [Shard(0)]) for name, tensor in weights.items()}
+    gathered = Lazy(shards, lambda name: shards[name].full_tensor())
+
+    class Unreachable(Client):
+        def _put(self, *_: Any) -> Any:  # type: ignore[override]
+            raise ConnectionRefusedError
+
+    is_faulty = dist.get_rank() == 1
+    with pytest.raises(ConnectionError) if is_faulty else pytest.raises(RuntimeError, match="rank 1 of the group"):
+        save(path, gathered, group=dist.group.WORLD, client=Unreachable() if is_faulty else None)
+    with pytest.raises(ValueError if is_faulty else RuntimeError, match="same names"):
+        save(path, Lazy(list(shards)[dist.get_rank() :], gathered.__getitem__), group=dist.group.WORLD)
+
+
 def save_one_shard_in_two_roles(path: str, mesh: DeviceMesh) -> None:
     local = torch.ones(2, 2)
     placements = {"rows": Shard(0), "tied": Shard(0), "columns": Shard(1), "whole": Replicate()}
@@ -193,11 +224,12 @@ def save_from_outside_of_the_mesh(path: str, weights: Tensors) -> None:
 
 
 def save_sharded(path: str) -> None:
-    dist.init_process_group("gloo")
+    dist.init_process_group("gloo", timeout=datetime.timedelta(seconds=20))
     _model_writer.SHARD_BYTES = 1
     weights = {str(number): torch.arange(15.0).view(5, 3) + number for number in range(4)}
     mesh = DeviceMesh("cpu", [0, 1])
     save_gathered_on_access(f"{path}/lazy", weights, mesh)
+    fail_between_accesses(f"{path}/failed", weights, mesh)
     save_one_shard_in_two_roles(f"{path}/roles", mesh)
     save_offloaded_shards(f"{path}/offloaded", weights, mesh)
     save_from_outside_of_the_mesh(f"{path}/outside", weights)
@@ -237,6 +269,17 @@ def save_sharded_tensors_of_fsdp1(path: str) -> None:
     with pytest.raises(ValueError, match="rows is a ShardedTensor: pass a group"):
         save(f"{path}/refused", tensors)
     assert not list(Client().list(f"{path}/refused/"))
+
+    def count_collectives(shards: int) -> int:
+        whole = torch.full([shards], -0.0)
+        pieces = in_pieces(whole, 0, [range(at, at + 1) for at in range(rank, shards, 2)])
+        with mock.patch.object(dist, "all_reduce", wraps=dist.all_reduce) as check:
+            save(f"{path}/{shards}", {"whole": pieces}, group=dist.group.WORLD)
+        assert load(f"{path}/{shards}")["whole"].signbit().all()
+        return check.call_count
+
+    # A job has as many shards of each tensor as it has ranks.
+    assert count_collectives(2) == count_collectives(64)
     dist.barrier()
 
 
