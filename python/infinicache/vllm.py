@@ -63,10 +63,14 @@ class _Replica:
         self._loop = loop
         # The step that it serves. None before the first, and while it is paused.
         self.step: str | None = None
+        self._updating: concurrent.futures.Future[None] | None = None
 
     def update(self, url: str) -> None:
-        """Loads a step. Raises ConnectionError after an outage of the cache, and RuntimeError after other failures."""
-        updating = asyncio.run_coroutine_threadsafe(self._update(url), self._loop)
+        """Loads a step. Raises ConnectionError if a retry may succeed, and RuntimeError after other failures."""
+        # The earlier update could resume the engine in the middle of this one.
+        if self._updating and not self._updating.done():
+            raise RuntimeError(f"vLLM has not loaded the step before {url}")
+        updating = self._updating = asyncio.run_coroutine_threadsafe(self._update(url), self._loop)
         deadline = time.monotonic() + _TIMEOUT
         while not concurrent.futures.wait([updating], _ENGINE_CHECK_INTERVAL).done:
             # A call to an engine that has died never returns.
@@ -80,8 +84,15 @@ class _Replica:
     async def _update(self, url: str) -> None:
         previous = self.step
         self.step = None
-        # This also resets the prefix cache, so that running requests compute their context again with the new weights.
-        await self._engine.pause_generation(mode="keep", clear_cache=True)
+        try:
+            # This also resets the prefix cache, so that running requests compute their context with the new weights.
+            await self._engine.pause_generation(mode="keep", clear_cache=True)
+        except Exception as error:
+            if previous is None:
+                raise
+            # The reset fails while a KV connector transfers blocks, and only a running engine finishes that.
+            await self._serve(previous)
+            raise ConnectionError(f"vLLM cannot reset its caches yet: {error}") from error
         # The engine's own `collective_rpc` returns the replies of only one data-parallel engine.
         engines = await self._engine.engine_core.call_utility_all_async("collective_rpc", UPDATE_METHOD, None, (url,))
         replies = [reply for workers in engines for reply in workers]
