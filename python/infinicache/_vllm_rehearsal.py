@@ -6,7 +6,9 @@ the real one does not change.
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
+import functools
 import math
 from collections import Counter, defaultdict
 from typing import Any
@@ -14,7 +16,12 @@ from typing import Any
 import torch
 from torch.utils._python_dispatch import TorchDispatchMode
 from vllm.model_executor.model_loader.reload.layerwise import _get_original_loader, get_layerwise_info
-from vllm.model_executor.model_loader.reload.meta import restore_layer_on_meta, to_meta_tensor
+from vllm.model_executor.model_loader.reload.meta import (
+    SKIP_MODULES,
+    SKIP_TENSORS,
+    restore_layer_on_meta,
+    to_meta_tensor,
+)
 
 from ._vllm_weights import Layout
 
@@ -31,12 +38,9 @@ class Written:
 def rehearse(model: torch.nn.Module, layout: Layout) -> dict[str, Written]:
     """Returns what a reload would write to each parameter and buffer that it loads. Raises the model's own errors."""
     shadow = _shadow_of(model, {})
-    # Otherwise a model of torchao would begin a real reload.
-    vars(shadow)["_do_torchao_reload"] = False
     targets = dict(shadow.named_parameters()) | dict(shadow.named_buffers())
-    tensors = ((name, torch.empty(shape, dtype=dtype, device="meta")) for name, shape, dtype in layout)
-    with torch.no_grad(), _WriteRecorder() as recorder:
-        reported = shadow.load_weights(tensors)
+    with _WriteRecorder() as recorder:
+        reported = _load_without_values(shadow, layout)
     # A model may also replace a parameter, which only its own report shows.
     written = dict.fromkeys(set(reported or ()) & targets.keys(), Written(0, 0))
     for name, target in targets.items():
@@ -45,6 +49,46 @@ def rehearse(model: torch.nn.Module, layout: Layout) -> dict[str, Written]:
             total = sum(math.prod(region.shape) for region in regions.elements())
             written[name] = Written(distinct, total - distinct)
     return written
+
+
+def find_lost_writes(model: torch.nn.Module, layout: Layout) -> set[str]:
+    """Returns the parameters that the model fills without their `weight_loader`.
+
+    vLLM's reload gets a tensor only through that function. Any other write goes to a placeholder, and is lost.
+    """
+    shadow = _shadow_of(model, {})
+    placeholders = {
+        f"{prefix}.{name}".removeprefix("."): parameter
+        for prefix, layer in shadow.named_modules()
+        for name, parameter in layer.named_parameters(recurse=False)
+        if name not in SKIP_TENSORS and type(layer).__name__ not in SKIP_MODULES
+    }
+    loaded: set[str] = set()
+
+    def replace_loader(name: str, parameter: Any) -> None:
+        # Models recognize vLLM's wrapper by this name, and read the signature of the function that it wraps.
+        @functools.wraps(_get_original_loader(parameter), assigned=())
+        def online_process_loader(*_: Any, **__: Any) -> bool:
+            loaded.add(name)
+            return True
+
+        parameter.weight_loader = online_process_loader
+
+    for name, parameter in placeholders.items():
+        replace_loader(name, parameter)
+    # A model that needs values fails, but may still take this step.
+    with _WriteRecorder() as recorder, contextlib.suppress(Exception):
+        _load_without_values(shadow, layout)
+    return {name for name in placeholders.keys() - loaded if placeholders[name].untyped_storage() in recorder.regions}
+
+
+def _load_without_values(shadow: Any, layout: Layout) -> Any:
+    # Otherwise a model of torchao would begin a real reload.
+    vars(shadow)["_do_torchao_reload"] = False
+    with torch.no_grad():
+        return shadow.load_weights(
+            (name, torch.empty(shape, dtype=dtype, device="meta")) for name, shape, dtype in layout
+        )
 
 
 def _shadow_of(layer: torch.nn.Module, shadows: dict[int, Any]) -> Any:

@@ -24,6 +24,7 @@ from harness import MIB
 from vllm.config import set_current_vllm_config
 from vllm.engine.arg_utils import EngineArgs
 from vllm.model_executor.model_loader import get_model
+from vllm.model_executor.models.qwen2 import Qwen2ForCausalLM
 from vllm_server import environment
 
 from infinicache import Client, _vllm_directory
@@ -280,6 +281,27 @@ def test_layers_that_lora_wraps_are_checked(path: str, tmp_path: Path) -> None:
         assert not differences(engine.parameters(), updated)
         expected = fresh_start(tmp_path / "1")
         assert not differences({name: updated[name] for name in expected}, expected)
+
+
+def test_model_whose_writes_a_reload_would_lose_is_refused(path: str) -> None:
+    family = Family("GptOss", "gpt_oss", num_local_experts=4, num_experts_per_tok=2)
+    with serving(path, family.files(family.state(0))) as engine:
+        before = engine.parameters()
+        with pytest.raises(RuntimeError, match="keeps its weights.*8 parameters would keep their old values"):
+            engine.reload(upload(f"{path}/1", family.files(family.state(1))))
+        assert not differences(engine.parameters(), before)
+
+
+def test_model_that_derives_tensors_only_at_its_start_is_refused(path: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    def derive(model: Any) -> None:
+        model.transposed_head = model.lm_head.weight.T.clone()
+
+    family = DENSE()
+    monkeypatch.setattr(Qwen2ForCausalLM, "process_weights_after_loading", derive, raising=False)
+    with serving(path, family.files(family.state(0))) as engine:
+        assert hasattr(engine.worker.get_model(), "transposed_head")
+        with pytest.raises(RuntimeError, match="keeps its weights.*would not repeat process_weights_after_loading"):
+            engine.reload(upload(f"{path}/1", family.files(family.state(1))))
 
 
 def test_refusal_names_the_fault_and_ends_an_engine_that_may_have_slept(path: str) -> None:
