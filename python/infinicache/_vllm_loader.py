@@ -53,6 +53,8 @@ _START = "infinicache_start"
 _RAY_PREFIXES = "VLLM_RAY_EXTRA_ENV_VAR_PREFIXES_TO_COPY"
 # The share of a container's memory that its ranks' streamed tensors may take. Beyond it, they map files instead.
 _MAX_MEMORY_SHARE = 0.25
+# The attributes with which vLLM's loader leaves out the tensors that a rank does not need.
+_FILTERS = "local_expert_ids", "_encoder_only_lm_prefixes", "_encoder_only_weights_mapper"
 
 # The number of ranks that share this container's memory, by the ID of each start whose main model is loaded here.
 _local_ranks: dict[str, int] = {}
@@ -205,7 +207,12 @@ class Loader(DefaultModelLoader):
         # After an error, the other ranks wait in a broadcast until the stream is closed.
         with self._streams:
             super().load_weights(model, model_config)
-        model._infinicache = _vllm_reload.History(model_config.model, LayoutCheck(self._layout))
+        model._infinicache = _vllm_reload.History(
+            model_config.model,
+            LayoutCheck(self._layout),
+            filters={name: value for name, value in vars(self).items() if name in _FILTERS},
+            load_strategy=self.load_config.safetensors_load_strategy,
+        )
 
     def get_all_weights(self, model_config: Any, model: torch.nn.Module) -> Tensors:
         return self._streams.enter_context(contextlib.closing(self._read_all(model_config, model)))
@@ -221,6 +228,11 @@ class Loader(DefaultModelLoader):
         """Chooses a version of each of the model's sources. All tensor-parallel ranks must call it."""
         self._path = model_config.model
         self._history = getattr(model, "_infinicache", None)
+        if self._history:
+            # Otherwise a step would seem to have other tensors than the first model, such as the other ranks' experts.
+            for name, value in self._history.filters.items():
+                setattr(self, name, value)
+            self.load_config.safetensors_load_strategy = self._history.load_strategy
         self._token = model_config.hf_token
         self._mapper = getattr(model, "hf_to_vllm_mapper", None)
         # Only numbered layers, because an embedding of another stage may be tied to a weight of this one.

@@ -33,6 +33,9 @@ class History:
 
     first_path: str
     check: LayoutCheck
+    # What vLLM decides only in a first load: the loader's attributes that filter tensors, and how it reads files.
+    filters: dict[str, Any] = dataclasses.field(default_factory=dict)
+    load_strategy: str | None = None
     # False from the start of a reload that changes parameters until one has succeeded.
     is_complete: bool = True
     # The directory of each source whose weights a reload could not stream.

@@ -22,6 +22,7 @@ from vllm.ray.ray_env import get_env_vars_to_copy
 
 from infinicache import Client, _blocks, _vllm_directory, _vllm_loader, _vllm_reload
 from infinicache._vllm_check import LayoutCheck
+from infinicache._vllm_weights import describe
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -148,6 +149,31 @@ def test_reload_takes_secondary_weights_from_the_new_model(client: Client, path:
     )
     arguments.model = f"infinicache://{path}/1"
     assert_same(dict(weights(_vllm_loader.Loader, arguments, model)), steps[1]["model"] | steps[1]["tower/model"])
+
+
+def test_reload_selects_the_same_tensors_as_the_first_load(client: Client, path: str, monkeypatch: Any) -> None:
+    def choose_experts(loader: Any, _: object) -> None:
+        loader.local_expert_ids = {1}
+        # vLLM does that for torchao.
+        loader.load_config.safetensors_load_strategy = "eager"
+
+    monkeypatch.setattr(DefaultModelLoader, "_init_ep_weight_filter", choose_experts)
+    client.put_many({f"{path}/{name}": data for name, data in sharded().items()})
+    config = SimpleNamespace(
+        model=f"infinicache://{path}", revision=None, hf_token=None, quantization="fp8", multimodal_config=None
+    )
+    model: Any = torch.nn.Module()
+    model.load_weights = dict
+    first, later = (_vllm_loader.Loader(LoadConfig(use_tqdm_on_load=False)) for _ in range(2))
+    first.load_weights(model, config)
+    [step] = later.open_all(config, model)
+    assert step.layout() == model._infinicache.check.first and len(step.layout()) < 72
+    assert later.load_config.safetensors_load_strategy == "eager"
+
+
+def test_step_may_have_a_name_twice_like_the_first_model() -> None:
+    layout = [describe("weight", torch.ones(size)) for size in (2, 3)]
+    LayoutCheck(layout).run(torch.nn.Module(), layout, optional=())
 
 
 def test_layers_of_other_stages_have_no_values(client: Client, path: str) -> None:
