@@ -233,5 +233,8 @@ def _save_generators() -> Any:
     def restore() -> None:
         torch.set_rng_state(cpu)
         torch.cuda.set_rng_state_all(gpus)
+        # A process that had not used a GPU yet has got these generators since.
+        for generator in torch.cuda.default_generators[len(gpus) :]:
+            generator.manual_seed(generator.initial_seed())
 
     return restore

@@ -8,8 +8,10 @@ Tensors stay in main memory, and their storage records its device. The rules are
   operation, or is synchronized. Until then, other streams and the CPU see the old values.
 - An NCCL group takes only contiguous GPU tensors, of the GPU that it is bound to, and no two ranks may share a GPU. It
   sends Python objects through the thread's current GPU. Calls that differ between ranks fail, where NCCL would hang.
+- A DTensor is on the device of its local shard, and its collectives need a backend for that device.
+- Each GPU has its own random generator, which exists only after the process has first used a GPU.
 
-`test_gpu_stand_in.py` shows that each rule refuses. DTensors and other threads are not covered.
+`test_gpu_stand_in.py` shows that each rule refuses. Other threads are not covered.
 """
 
 import contextlib
@@ -35,6 +37,7 @@ _LAUNCH_NOTHING = {
     *("is_contiguous", "is_conj", "is_neg", "is_set_to", "detach", "view", "as_strided", "__getitem__"),
 }
 _ALLOCATIONS = ("empty", "empty_like", "empty_strided", "new_empty")
+_RANDOM = ("rand", "randn", "randint", "normal_", "uniform_")
 _UNMAPPED_ADDRESSES = 1 << 62
 _STALE_BYTE = 0xA5
 
@@ -45,21 +48,28 @@ class _Memory:
     is_pinned: bool = False
 
 
+def _storage_of(tensor: Any) -> Any:
+    """Returns the storage that has the values, also of a wrapper such as a DTensor."""
+    while hasattr(tensor, "__tensor_flatten__"):
+        tensor = getattr(tensor, tensor.__tensor_flatten__()[0][0])
+    return tensor.untyped_storage()
+
+
 def _memory_of(tensor: torch.Tensor) -> _Memory:
     with torch._C.DisableTorchFunction():
         if tensor.is_meta:
             return _Memory(tensor.device)
-        return getattr(tensor.untyped_storage(), "stand_in_memory", _Memory())
+        return getattr(_storage_of(tensor), "stand_in_memory", _Memory())
 
 
 def _make_stale(tensor: torch.Tensor) -> None:
     """Fills new memory with bytes that no test expects, so that a read before the first write is noticed."""
-    tensor.untyped_storage().fill_(_STALE_BYTE)  # type: ignore[attr-defined]
+    _storage_of(tensor).fill_(_STALE_BYTE)
 
 
 def _place(tensor: torch.Tensor, memory: _Memory) -> torch.Tensor:
     # PyTorch keeps a storage's Python object for as long as the storage.
-    tensor.untyped_storage().stand_in_memory = memory  # type: ignore[attr-defined]
+    _storage_of(tensor).stand_in_memory = memory
     return tensor
 
 
@@ -88,6 +98,28 @@ class _Gpus(TorchFunctionMode):
         self._index = 0
         self._streams: list[_Stream] = []
         self._current_streams = {index: self.new_stream(index) for index in range(GPU_COUNT)}
+        self.backends = "cpu:gloo"
+        # Empty until a GPU is used.
+        self.generators: list[torch.Generator] = []
+        self._seed = 0
+
+    def initialize(self) -> list[torch.Generator]:
+        if not self.generators:
+            self.generators += [torch.Generator().manual_seed(self._seed) for _ in range(GPU_COUNT)]
+        return self.generators
+
+    def manual_seed_all(self, seed: int) -> None:
+        self._seed = seed
+        for generator in self.generators:
+            generator.manual_seed(seed)
+
+    def set_rng_state_all(self, states: list[torch.Tensor]) -> None:
+        for index, state in enumerate(states):
+            self.initialize()[index].set_state(state)
+
+    def check_backend(self, device: torch.device) -> None:
+        if f"{device.type}:" not in self.backends:
+            raise RuntimeError(f"No backend type associated with device type {device.type}")
 
     def resolve(self, device: Any = None) -> torch.device:
         """Returns the device with its index. The default is the current GPU."""
@@ -99,6 +131,7 @@ class _Gpus(TorchFunctionMode):
     def set_device(self, device: Any) -> None:
         if (device := self.resolve(device)).type != "cuda":
             raise ValueError(f"Expected a cuda device, but got: {device}")
+        self.initialize()
         self._index = device.index
 
     @contextlib.contextmanager
@@ -170,6 +203,7 @@ class _Gpus(TorchFunctionMode):
             return tensor.to(device, dtype, copy=is_copy)
         if device == origin and dtype in (None, tensor.dtype) and not is_copy:
             return tensor
+        self.initialize()
         moved = torch.empty_like(tensor, dtype=dtype)
         _make_stale(moved)
         _place(moved, _Memory(device, is_pinned=non_blocking and device == CPU))
@@ -204,11 +238,17 @@ class _Gpus(TorchFunctionMode):
         if options.get("device") is not None:
             device = self.resolve(options["device"])
             options["device"] = CPU if device.type == "cuda" else device
+        if device.type == "cuda":
+            generator = self.initialize()[device.index]
+            if name in _RANDOM and options.get("generator") is None:
+                options["generator"] = generator
+        if str(function).startswith("_c10d_functional.all_"):
+            self.check_backend(device)
         memory = _Memory(device, is_pinned=options.pop("pin_memory", False))
         result = function(*arguments, **options)
         if memory.is_pinned or device.type == "cuda":
             for output in _tensors_in(result):
-                if all(output.untyped_storage() is not tensor.untyped_storage() for tensor in inputs):
+                if all(_storage_of(output) is not _storage_of(tensor) for tensor in inputs):
                     _place(output, memory)
                     if name in _ALLOCATIONS:
                         _make_stale(output)
@@ -220,20 +260,19 @@ class _Nccl:
 
     def __init__(self, gpus: _Gpus) -> None:
         self._gpus = gpus
-        self._backends = "cpu:gloo"
         self._bound: torch.device | None = None
         self._init_process_group = dist.init_process_group
         self._all_gather_object = dist.all_gather_object
 
     def init_process_group(self, backend: str, device_id: torch.device | None = None, **options: Any) -> None:
         self._init_process_group("gloo", **options)
-        self._backends = {"nccl": "cuda:nccl", "gloo": "cpu:gloo,cuda:gloo"}.get(backend, backend)
+        self._gpus.backends = {"nccl": "cuda:nccl", "gloo": "cpu:gloo,cuda:gloo"}.get(backend, backend)
         self._bound = device_id
         if device_id:
             dist.distributed_c10d._get_default_group().bound_device_id = device_id
 
     def get_backend_config(self, _group: Any = None) -> str:
-        return self._backends
+        return self._gpus.backends
 
     def with_tensor(self, collective: Any) -> Callable[..., Any]:
         def call(tensor: torch.Tensor, *arguments: Any, **options: Any) -> Any:
@@ -245,15 +284,14 @@ class _Nccl:
 
     def with_objects(self, collective: Any) -> Callable[..., Any]:
         def call(*arguments: Any, **options: Any) -> Any:
-            device = CPU if "cpu:" in self._backends else self._gpus.resolve()
+            device = CPU if "cpu:" in self._gpus.backends else self._gpus.resolve()
             return self._run(collective, device, 0, arguments, options)
 
         return call
 
     def _run(self, collective: Any, device: torch.device, size: int, arguments: Any, options: Any) -> Any:
-        if f"{device.type}:" not in self._backends:
-            raise RuntimeError(f"No backend type associated with device type {device.type}")
-        is_nccl = f"{device.type}:nccl" in self._backends
+        self._gpus.check_backend(device)
+        is_nccl = f"{device.type}:nccl" in self._gpus.backends
         if is_nccl and self._bound not in (None, device):
             raise RuntimeError(f"Tensor found on device {device} but backend constrained to {self._bound}")
         if device != CPU:
@@ -285,6 +323,11 @@ def installed() -> Iterator[None]:
         current_stream=gpus.current_stream,
         stream=gpus.stream,
         synchronize=gpus.synchronize,
+        is_initialized=lambda: bool(gpus.generators),
+        default_generators=gpus.generators,
+        manual_seed_all=gpus.manual_seed_all,
+        get_rng_state_all=lambda: [generator.get_state() for generator in gpus.initialize()],
+        set_rng_state_all=gpus.set_rng_state_all,
     )
     collectives = mock.patch.multiple(
         dist,

@@ -4,8 +4,10 @@ This file needs only PyTorch, NumPy, pytest, the package and the command, so tha
 """
 
 import contextlib
+import importlib
 import os
 import random
+import sys
 from collections.abc import Iterator, Mapping
 from typing import Any
 from unittest import mock
@@ -18,8 +20,10 @@ import torch.distributed.checkpoint as dcp
 from harness import MIB, Cache
 from ranks import job, wait
 from samples import assert_same, assorted
+from torch.distributed._shard import sharded_tensor
+from torch.distributed._tensor import DeviceMesh, DTensor, Replicate, Shard
 
-from infinicache import Client, _blocks, _model_writer, _stream, check
+from infinicache import Client, _blocks, _model_writer, _old_torch, _stream, check
 from infinicache.checkpoint import Reader, Writer
 from infinicache.safetensors import follow, iterate, load, load_into, save
 
@@ -73,6 +77,14 @@ def load_on_another_stream(path: str) -> None:
     with torch.cuda.stream(torch.cuda.Stream()):
         found = dict(iterate(path, device="cuda"))
     assert_on("cuda:0", found, expected)
+
+
+def test_gpus_are_real() -> None:
+    """Tells a user who means to check a GPU that the other tests have passed without one."""
+    if not REAL_GPUS:
+        pytest.skip(f"PyTorch {torch.__version__} finds no GPU: all tests ran on the stand-in")
+    if REAL_GPUS < RANKS:
+        pytest.skip("PyTorch finds only one GPU: the tests that need two ran on the stand-in")
 
 
 @needs(1)
@@ -134,6 +146,36 @@ def test_checkpoint(path: str, count: int) -> None:
 
 
 @needs(1)
+def test_snapshot_of_older_pytorch_is_in_main_memory(count: int) -> None:
+    with gpus(count):
+        snapshot = _old_torch._snapshot({"weight": (weight := torch.ones(4, device="cuda"))})
+        weight.zero_()
+        assert_on("cpu", snapshot, {"weight": torch.ones(4)})
+
+
+def discard_random_values(count: int) -> None:
+    # The generators need nothing of transformers, which may not be installed.
+    sys.modules["transformers"] = mock.Mock()
+    save_generators = importlib.import_module("infinicache._pretrained_loader")._save_generators
+    with gpus(count):
+        torch.manual_seed(1)
+        # The first load is also the process's first use of a GPU.
+        for _ in range(2):
+            restore = save_generators()
+            rounds = []
+            for _ in range(2):
+                restore()
+                rounds.append(torch.rand(4, device="cuda").tolist())
+            assert rounds[0] == rounds[1]
+
+
+@needs(1)
+def test_discarded_round_of_from_pretrained_changes_no_generator(count: int) -> None:
+    with job(1, discard_random_values, count) as processes:
+        wait(processes)
+
+
+@needs(1)
 def test_client_refuses_gpu_tensors(path: str, count: int) -> None:
     with gpus(count):
         for call in Client().put, Client().read_into:
@@ -149,6 +191,27 @@ def test_check_command(path: str, count: int, capsys: pytest.CaptureFixture[str]
     assert "all correct" in capsys.readouterr().out
 
 
+def check_in_group(count: int, path: str) -> None:
+    os.environ["RANK"] = os.environ["LOCAL_RANK"]
+    with gpus(count), mock.patch("sys.argv", ["check", path]):
+        with pytest.raises(SystemExit, match="0"):
+            check._main()
+        wait_for_ranks(torch.device("cuda"))
+
+
+@needs(RANKS)
+def test_check_command_in_group(path: str, count: int) -> None:
+    save(path, assorted())
+    with job(count, check_in_group, count, path) as processes:
+        wait(processes)
+
+
+def wait_for_ranks(device: torch.device) -> None:
+    """No rank may end while another still receives from it."""
+    dist.all_reduce(done := torch.ones(1, device=device))
+    assert done.item() == RANKS
+
+
 def in_group(count: int, backend: str, binding: str, path: str) -> None:
     _blocks.BLOCK_BYTES = _model_writer.SHARD_BYTES = MIB
     _stream.AHEAD_BYTES = 2 * MIB
@@ -159,9 +222,7 @@ def in_group(count: int, backend: str, binding: str, path: str) -> None:
         dist.init_process_group(backend, device_id=device if binding == "device_id" else None)
         save_and_load(dist.group.WORLD, device, path)
         fail_in_one_rank(dist.group.WORLD, device, path)
-        # No rank may end while another still receives from it.
-        dist.all_reduce(done := torch.ones(1, device=device))
-        assert done.item() == count
+        wait_for_ranks(device)
 
 
 def save_and_load(group: Any, device: torch.device, path: str) -> None:
@@ -200,4 +261,55 @@ def fail_in_one_rank(group: Any, device: torch.device, path: str) -> None:
 )
 def test_group(path: str, count: int, backend: str, binding: str) -> None:
     with job(count, in_group, count, backend, binding, path) as processes:
+        wait(processes)
+
+
+def with_sharded_model(count: int, backend: str, path: str) -> None:
+    _model_writer.SHARD_BYTES = 1
+    with gpus(count):
+        torch.cuda.set_device(device := torch.device("cuda", int(os.environ["LOCAL_RANK"])))
+        dist.init_process_group(backend)
+        for place in device, torch.device("cpu"):
+            follow_dtensors(dist.group.WORLD, place, f"{path}/{place.type}")
+            save_sharded_tensor(dist.group.WORLD, place, f"{path}/fsdp1")
+        wait_for_ranks(device)
+
+
+def follow_dtensors(group: Any, place: torch.device, path: str) -> None:
+    """The mesh is on GPUs. With its shards in main memory, the model is one that FSDP offloads."""
+    mesh = DeviceMesh("cuda", list(range(RANKS)))
+    placements = {"rows": Shard(0), "columns": Shard(1), "whole": Replicate()}
+    expected = {name: torch.arange(24.0).view(4, 6) + at for at, name in enumerate(placements)}
+    own = {name: expected[name].chunk(RANKS, axis)[group.rank()] for axis, name in enumerate(["rows", "columns"])}
+    own["whole"] = expected["whole"]
+
+    def distributed(shards: Mapping[str, torch.Tensor]) -> dict[str, Any]:
+        return {
+            name: DTensor.from_local(shard, mesh, [placements[name]], run_check=False).to(place)
+            for name, shard in shards.items()
+        }
+
+    tensors = distributed(moved(own, "cuda"))
+    save(f"{path}/1", tensors | {"tied": tensors["rows"]}, keep=1, group=group)
+    assert_same(load(f"{path}/1"), expected)
+    targets = distributed(blank(own, "cuda"))
+    next(follow(path, lambda url: load_into(url, targets, group=group), group=group))
+    assert_on(place, {name: target.to_local() for name, target in targets.items()}, own)
+
+
+def save_sharded_tensor(group: Any, place: torch.device, path: str) -> None:
+    whole = torch.arange(24.0).view(RANKS, -1)
+    parts = [sharded_tensor.ShardMetadata([rank, 0], [1, whole.shape[1]], f"rank:{rank}/cpu") for rank in range(RANKS)]
+    shard = sharded_tensor.Shard(whole[group.rank()][None].clone(), parts[group.rank()])
+    metadata = sharded_tensor.ShardedTensorMetadata(parts, whole.shape, sharded_tensor.TensorProperties(whole.dtype))
+    tensor = sharded_tensor.ShardedTensor._init_from_local_shards_and_global_metadata([shard], metadata)
+    shard.tensor = shard.tensor.to(place)
+    save(path, {"weight": tensor}, group=group)
+    assert_same(load(path, group=group), {"weight": whole})
+
+
+@needs(RANKS)
+@pytest.mark.parametrize("backend", ["nccl", "cpu:gloo,cuda:nccl"])
+def test_sharded_model(path: str, count: int, backend: str) -> None:
+    with job(count, with_sharded_model, count, backend, path) as processes:
         wait(processes)

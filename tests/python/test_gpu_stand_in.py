@@ -2,12 +2,14 @@
 
 import os
 from collections.abc import Iterator
+from typing import Any
 
 import gpu_stand_in
 import pytest
 import torch
 import torch.distributed as dist
 from ranks import job, wait
+from torch.distributed._tensor import DeviceMesh, DTensor, Shard
 
 
 @pytest.fixture
@@ -47,6 +49,16 @@ def test_non_blocking_copies_are_late() -> None:
     assert source.fill_(3).to("cuda", non_blocking=True).tolist() == [3] * 4
 
 
+@pytest.mark.usefixtures("gpus")
+def test_each_gpu_gets_its_own_generator_on_first_use() -> None:
+    torch.manual_seed(1)
+    assert not torch.cuda.is_initialized() and not torch.cuda.default_generators
+    first = torch.rand(4, device="cuda").tolist()
+    assert torch.cuda.is_initialized()
+    assert first == torch.rand(4, device="cuda:1").tolist() == torch.rand(4).tolist()
+    assert first != torch.rand(4, device="cuda").tolist()
+
+
 def misuse_nccl(is_bound: bool) -> None:
     with gpu_stand_in.installed():
         own = torch.device("cuda", int(os.environ["LOCAL_RANK"]))
@@ -65,8 +77,15 @@ def misuse_nccl(is_bound: bool) -> None:
                 dist.broadcast(tensor, 0)
         with pytest.raises(RuntimeError, match="Duplicate GPU"):
             dist.broadcast_object_list([None], 0)
+        torch.cuda.set_device(own)
         dist.all_reduce(count := torch.ones(1, device=own))
         assert count.item() == 2
+
+        sharded = DTensor.from_local(torch.ones(1), DeviceMesh("cuda", [0, 1]), [Shard(0)], run_check=False)
+        assert sharded.device == sharded.to_local().device == sharded.full_tensor().device == own
+        offloaded: Any = sharded.to("cpu")
+        with pytest.raises(RuntimeError, match="device type cpu"):
+            offloaded.full_tensor()
 
 
 @pytest.mark.parametrize("is_bound", [False, True])
