@@ -100,7 +100,7 @@ impl Target {
     /// Returns the workspace, if it needs the [checksum](Workspace::checksum) of `file`.
     fn keeper_of_checksum(&self, file: &FileEntry) -> Option<&Workspace> {
         match self {
-            Self::Workspace(workspace) if !file.is_of_hub() => Some(workspace),
+            Self::Workspace(workspace) if Workspace::needs_checksum(file) => Some(workspace),
             _ => None,
         }
     }

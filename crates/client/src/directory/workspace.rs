@@ -217,9 +217,14 @@ impl Workspace {
         self.checksums.lock().insert(key, checksum);
     }
 
-    /// Returns the checksum to record for a complete file. That of a hub needs none, because its version is a hash.
+    /// Returns whether the record gets a checksum of `file`. That of a hub needs none, because its version is a hash.
+    pub(super) fn needs_checksum(file: &FileEntry) -> bool {
+        !file.is_of_hub()
+    }
+
+    /// Returns the checksum to record for a complete file, if it [needs one](Self::needs_checksum).
     pub(super) fn checksum(&self, file: &FileEntry) -> io::Result<Option<u64>> {
-        if file.is_of_hub() {
+        if !Self::needs_checksum(file) {
             return Ok(None);
         }
         let key = self.key(&file.name, &file.version());
