@@ -386,6 +386,16 @@ def test_other_users(site: Site, source: str, shared: Path, mode: int) -> None:
     assert contents(folder) == new | MINE and {(folder / name).stat().st_gid for name in new} == {500}
 
 
+@needs_root
+def test_read_only_copy_is_not_current_with_a_touched_file_that_is_gone(site: Site, source: str, shared: Path) -> None:
+    site.store(source, OLD | sharded(b"2"))
+    site.check(*get(source, folder := shared / "model"))
+    (folder / "model.safetensors").touch()
+    site.check(*get(source, folder), **as_user(shared, 1001))
+    site.client.delete(f"{source}/model.safetensors")
+    assert site.run(*get(source, folder), **as_user(shared, 1001)).returncode == 1
+
+
 MOUNTS = """
 import os, subprocess, sys
 def get(folder, version):

@@ -59,8 +59,10 @@ pub(super) struct Plan {
     pub(super) edited: Vec<String>,
     /// Those of the edited files of which the source has another version.
     pub(super) outdated: BTreeSet<String>,
-    /// Those of the edited files that may only have been [touched](super::touched).
-    touched: BTreeSet<String>,
+    /// True if an edited file may only have been [touched](super::touched).
+    has_touched_files: bool,
+    /// True if such a file would then be replaced or removed.
+    has_touched_departures: bool,
     /// The names of the files that stay although the source does not list them.
     pub(super) retained: Vec<String>,
     /// True if the record should get the goal's patterns, even if no file changes.
@@ -150,12 +152,12 @@ impl Plan {
 
     /// Returns whether it needs none, and has no file that must be read to know that.
     pub(super) fn is_settled(&self) -> bool {
-        self.is_empty() && self.touched.is_empty()
+        self.is_empty() && !self.has_touched_files
     }
 
     /// Returns whether a caller that cannot write to the destination may use its files as they are.
     pub(super) fn is_usable(&self) -> bool {
-        self.keeps_files() && self.touched.is_disjoint(&self.outdated)
+        self.keeps_files() && !self.has_touched_departures
     }
 
     /// Returns whether its files need no change.
@@ -192,7 +194,8 @@ impl Plan {
                 None => {
                     self.edited.push(name.clone());
                     if written.touched(found).is_some() {
-                        self.touched.insert(name.clone());
+                        self.has_touched_files = true;
+                        self.has_touched_departures |= goal.may_remove && !written.is_adopted;
                     }
                 }
                 Some(_) if !goal.may_remove || written.is_adopted => {
@@ -265,7 +268,8 @@ impl Plan {
                         self.outdated.insert(name.clone());
                     }
                     if written.source == self.source && written.touched(found).is_some() {
-                        self.touched.insert(name.clone());
+                        self.has_touched_files = true;
+                        self.has_touched_departures |= !has_version;
                     }
                 }
             }
