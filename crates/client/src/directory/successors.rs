@@ -85,19 +85,31 @@ impl Source {
         let old = old.await?;
         let changed = BTreeSet::from_iter(superseded.iter().flat_map(|name| old.families_of(name)));
         let mut with_index = BTreeSet::new();
+        // The families of which the directory lacks a shard. If a killed update has removed the index, none is known.
+        let mut partial = BTreeSet::new();
+        for index in held.index_versions.keys() {
+            let families = &old.families_of(index) & &changed;
+            let shards = old.shards_of(index);
+            if shards.is_some_and(|shards| !shards.is_subset(&held.names)) {
+                partial.extend(families.iter().cloned());
+            }
+            with_index.extend(families);
+        }
+        let whole = &with_index - &partial;
         let mut renamed = BTreeSet::new();
         let mut with_all_shards = BTreeSet::new();
         for name in &held.names {
             let families = &old.families_of(name) & &changed;
             let is_gone = resolved.manifest.find(name).is_none();
             let wants_all_shards = match EntryPoint::parse(name).map(|entry| entry.role) {
-                Some(Role::Index) => {
-                    with_index.extend(families);
-                    continue;
-                }
+                Some(Role::Index) => continue,
+                // The patterns may select all of the old shards, but not of the new ones.
+                _ if !families.is_disjoint(&whole) => true,
                 Some(Role::Single) => is_gone,
                 // Patterns that select a shard also decide about the new ones.
-                None => !self.patterns().selects(name),
+                None if self.patterns().selects(name) => false,
+                // One shard must not bring the rest of a terabyte, unless it is gone.
+                None => is_gone || families.is_disjoint(&partial),
             };
             if wants_all_shards {
                 with_all_shards.extend(families.iter().cloned());
