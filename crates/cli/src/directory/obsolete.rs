@@ -12,6 +12,17 @@ use crate::{exit, key::Key, store::Store};
 /// The number of indexes that are read concurrently. The largest that count then take 800 MB.
 const CONCURRENT_READS: usize = 8;
 
+/// The keys that are deleted after an upload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Deletion {
+    /// None, so weights that hide the uploaded ones are only reported.
+    Nothing,
+    /// The form of the weights that the upload has replaced.
+    Replaced,
+    /// All that the directory lacks.
+    Absent,
+}
+
 /// The deletion that follows an upload.
 #[derive(Debug)]
 pub struct Cleanup<'a> {
@@ -41,42 +52,36 @@ impl<'a> Cleanup<'a> {
     ///
     /// # Errors
     ///
-    /// If the listing, the read of an index or a delete fails.
-    pub async fn run(self, deletes_all: bool) -> Result<()> {
-        let Self {
-            store,
-            prefix,
-            mut plan,
-            unread,
-        } = self;
-        let mut stored: BTreeSet<String> =
-            with_retries(async || store.names_under(prefix).await).await?;
-        let indexes = plan.indexes_to_read(&stored);
-        let add = |name: &str, bytes: &[u8]| plan.add_stored_index(name, bytes);
-        read_indexes(store, prefix, &indexes, add).await?;
-        let names = plan.obsolete(&prefix.to_text(), &stored, deletes_all);
-        if !names.is_empty() {
-            let keys = Vec::from_iter(names.iter().map(|name| key_of(prefix, name)));
-            with_retries(async || store.delete_many(&keys).await).await?;
-            let what = if deletes_all {
-                "what the directory lacks"
-            } else {
-                "what the upload has replaced"
-            };
-            exit::notice(format_args!("deleted {what}: {}", list_names(&names)));
+    /// With [`Deletion::Absent`], if the listing, the read of an index or a delete fails. Otherwise, only if such a
+    /// failure is known to leave weights that a loader may take instead of the uploaded ones.
+    pub async fn run(mut self, deletion: Deletion) -> Result<()> {
+        let listing = with_retries(async || self.store.names_under(self.prefix).await).await;
+        let mut stored: BTreeSet<String> = match listing {
+            // An upload needs no permission to list, and continues while an origin is down.
+            Err(error) if deletion != Deletion::Absent => {
+                report_leftovers(&error);
+                return Ok(());
+            }
+            listing => listing?,
+        };
+        let result = self.delete(&mut stored, deletion).await;
+        let rivals = self.plan.rivals(&stored);
+        match result {
+            Err(error) if deletion == Deletion::Absent => return Err(error),
+            Err(error) if !rivals.is_empty() => {
+                return Err(error.context(format!(
+                    "a loader may take {} instead of the uploaded weights, whose cleanup has failed",
+                    list_names(&rivals)
+                )));
+            }
+            Err(error) => report_leftovers(&error),
+            Ok(()) => {}
         }
-
-        if let Some(error) = unread
-            && !deletes_all
+        if let Some(error) = self.unread
+            && deletion == Deletion::Replaced
         {
-            exit::notice(format_args!(
-                "the shards of an earlier model may remain: {error:#}"
-            ));
+            report_leftovers(&error);
         }
-        for name in &names {
-            stored.remove(name);
-        }
-        let rivals = plan.rivals(&stored);
         if !rivals.is_empty() {
             exit::notice(format_args!(
                 "kept what a loader may take instead of the uploaded weights: {}",
@@ -85,6 +90,41 @@ impl<'a> Cleanup<'a> {
         }
         Ok(())
     }
+
+    /// Deletes the obsolete keys, and removes their names from `stored`.
+    async fn delete(&mut self, stored: &mut BTreeSet<String>, deletion: Deletion) -> Result<()> {
+        let what = match deletion {
+            Deletion::Nothing => return Ok(()),
+            Deletion::Replaced => "what the upload has replaced",
+            Deletion::Absent => "what the directory lacks",
+        };
+        let Self {
+            store,
+            prefix,
+            plan,
+            ..
+        } = self;
+        let indexes = plan.indexes_to_read(stored);
+        let add = |name: &str, bytes: &[u8]| plan.add_stored_index(name, bytes);
+        read_indexes(*store, prefix, &indexes, add).await?;
+        let names = plan.obsolete(&prefix.to_text(), stored, deletion == Deletion::Absent);
+        if names.is_empty() {
+            return Ok(());
+        }
+        let keys = Vec::from_iter(names.iter().map(|name| key_of(prefix, name)));
+        with_retries(async || store.delete_many(&keys).await).await?;
+        exit::notice(format_args!("deleted {what}: {}", list_names(&names)));
+        for name in &names {
+            stored.remove(name);
+        }
+        Ok(())
+    }
+}
+
+fn report_leftovers(error: &Error) {
+    exit::notice(format_args!(
+        "the weights of an earlier model may remain: {error:#}"
+    ));
 }
 
 /// Calls `add` with the name and the contents of each of the indexes that exists.

@@ -4,12 +4,12 @@ use std::{cell::Cell, mem, os::unix::ffi::OsStrExt, time::Instant};
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use infinicache_client::directory::UploadPlan;
+use infinicache_client::directory::save_rules::Stage;
 use tokio::task;
 
 use super::{
     batch::{Batch, Concurrency, with_retries},
-    obsolete::Cleanup,
+    obsolete::{Cleanup, Deletion},
     source::{self, SourceFile, SourceTree},
 };
 use crate::{
@@ -20,12 +20,6 @@ use crate::{
     progress::Progress,
     store::{Store, Upload, UploadOptions},
 };
-
-/// The ends of the names by which a reader takes a model or a checkpoint for complete, in the order of their upload.
-const COMMIT_FILES: [&[&str]; 2] = [
-    &["model.safetensors", ".index.json", ".metadata"],
-    &[".manifest.json"],
-];
 
 /// The upload of a directory.
 #[derive(Debug)]
@@ -72,7 +66,7 @@ impl DirectoryUpload<'_> {
         let progress = Progress::new(format!("put {}", self.prefix), Some(size), self.quiet);
         let (started, skipped) = (Instant::now(), Cell::new(0));
         let mut errors = &errors[..];
-        for stage in 0..=COMMIT_FILES.len() {
+        for stage in Stage::ALL {
             let files = Vec::from_iter(files.iter().filter(|file| stage_of(store, file) == stage));
             if files.is_empty() && errors.is_empty() {
                 continue;
@@ -88,7 +82,8 @@ impl DirectoryUpload<'_> {
                 Ok(())
             };
             // Each object has its own condition for `--xx`, and later stages are flushed in order.
-            let may_group = stage == 0 && !(self.options.xx && matches!(store, Store::Buckets(_)));
+            let may_group =
+                stage == Stage::Data && !(self.options.xx && matches!(store, Store::Buckets(_)));
             let size = |file: &SourceFile| may_group.then_some(file.size);
             let together = async |group| self.store_group(store, group, &progress, &skipped).await;
             batch
@@ -121,17 +116,13 @@ impl DirectoryUpload<'_> {
         }
         progress.finish();
         self.store_markers(store).await;
-        if self.deletes {
-            cleanup.run(true).await?;
-        } else if skipped == 0 && plan.may_replace() {
-            // An upload needs no permission to list, and goes on while an origin is down.
-            if let Err(error) = cleanup.run(false).await {
-                exit::notice(format_args!(
-                    "the weights of an earlier model may remain: {error:#}"
-                ));
-            }
+        match skipped {
+            _ if self.deletes => cleanup.run(Deletion::Absent).await,
+            _ if !plan.may_replace() => Ok(()),
+            0 => cleanup.run(Deletion::Replaced).await,
+            // A skipped file may be a part of the model, which has then not been replaced.
+            _ => cleanup.run(Deletion::Nothing).await,
         }
-        Ok(())
     }
 
     /// Stores an empty value for each empty directory, as S3 tools do. Not every origin can have one.
@@ -248,7 +239,7 @@ impl DirectoryUpload<'_> {
             snapshot: FileSnapshot::of(&opened)?,
             file: opened,
             options: self.options,
-            is_unordered: stage_of(store, file) == 0,
+            is_unordered: stage_of(store, file) == Stage::Data,
         };
         store.send(upload, progress).await
     }
@@ -260,16 +251,9 @@ impl DirectoryUpload<'_> {
 
 /// Returns when `file` is uploaded. A stage begins only after all earlier files are stored, and a write-back bucket
 /// keeps that order, so that its origin never has an index without the shards.
-fn stage_of(store: Store<'_>, file: &SourceFile) -> usize {
-    if matches!(store, Store::Values(_)) {
-        return 0;
-    }
-    let name = file.relative.as_os_str().as_bytes();
-    let has_end = |ends: &&[&str]| ends.iter().any(|end| name.ends_with(end.as_bytes()));
-    match COMMIT_FILES.iter().position(has_end) {
-        Some(at) => at + 1,
-        // Such as the index of a variant.
-        None if UploadPlan::is_entry_point(&file.relative.to_string_lossy()) => 1,
-        None => 0,
+fn stage_of(store: Store<'_>, file: &SourceFile) -> Stage {
+    match store {
+        Store::Values(_) => Stage::Data,
+        Store::Buckets(_) => Stage::of(&file.relative.to_string_lossy()),
     }
 }

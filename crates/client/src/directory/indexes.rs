@@ -5,15 +5,54 @@ use std::{
     io::Read,
 };
 
-use serde::Deserialize;
+use serde::{
+    Deserialize, Serialize,
+    de::{DeserializeOwned, IgnoredAny},
+};
 
 use super::{
-    tree::{Tree, split},
+    tree::{Tree, normalize, parents, split},
     weights::{EntryPoint, Family, may_have_tensors},
 };
 
 /// The size up to which an index or a manifest is read. It suffices for 500,000 tensors.
 pub(super) const MAX_INDEX_BYTES: u64 = 100_000_000;
+
+/// The stored form of an index.
+#[derive(Deserialize, Serialize)]
+pub(super) struct StoredIndex<Metadata, Weights> {
+    pub(super) metadata: Option<Metadata>,
+    pub(super) weight_map: Weights,
+}
+
+/// The contents of one index.
+pub(super) struct Index<Metadata> {
+    pub(super) metadata: Option<Metadata>,
+    /// The paths of the shards from the index's directory, without empty and `.` components. They may be absolute, or
+    /// have `..`.
+    pub(super) shards: BTreeSet<String>,
+}
+
+impl<Metadata: DeserializeOwned> Index<Metadata> {
+    /// Parses an index. Returns `None` if it is damaged or too large.
+    pub(super) fn parse(bytes: &[u8]) -> Option<Self> {
+        if bytes.len() as u64 > MAX_INDEX_BYTES {
+            return None;
+        }
+        let stored: StoredIndex<Metadata, BTreeMap<String, String>> =
+            serde_json::from_slice(without_bom(bytes)).ok()?;
+        // Many tensors share each path.
+        let paths = BTreeSet::from_iter(stored.weight_map.into_values());
+        let shards = paths.iter().map(|path| {
+            let root = if path.starts_with('/') { "/" } else { "" };
+            format!("{root}{}", normalize(path))
+        });
+        Some(Self {
+            metadata: stored.metadata,
+            shards: shards.collect(),
+        })
+    }
+}
 
 /// Some indexes of one directory tree. All names are relative to its top.
 #[derive(Clone, Debug, Default)]
@@ -22,8 +61,9 @@ pub(super) struct Indexes {
     shards: BTreeMap<String, BTreeSet<String>>,
     /// The valid indexes that name each shard.
     owners: BTreeMap<String, BTreeSet<String>>,
-    /// The indexes that are damaged, too large or unreadable. They may name any file of their format below them.
-    unknown: BTreeMap<String, Family>,
+    /// The indexes that are damaged, too large or unreadable, by their directory and name. They may name any file of
+    /// their format below them.
+    unknown: BTreeMap<String, BTreeMap<String, Family>>,
 }
 
 impl Indexes {
@@ -56,7 +96,10 @@ impl Indexes {
     /// Adds an index whose contents are not available.
     pub(super) fn add_unknown(&mut self, name: &str) {
         if let Some(entry) = EntryPoint::parse(name) {
-            self.unknown.insert(name.to_owned(), entry.family);
+            let in_directory = self.unknown.entry(entry.family.directory.clone());
+            in_directory
+                .or_default()
+                .insert(name.to_owned(), entry.family);
         }
     }
 
@@ -72,9 +115,10 @@ impl Indexes {
 
     /// Returns the indexes of unknown contents that might name `file`.
     pub(super) fn possible_owners_of(&self, file: &str) -> impl Iterator<Item = &String> {
-        self.unknown
-            .iter()
-            .filter(move |(_, family)| family.could_have(file))
+        parents(file)
+            .filter_map(|directory| self.unknown.get(directory))
+            .flatten()
+            .filter(move |(_, family)| family.has_format_of(file))
             .map(|(index, _)| index)
     }
 
@@ -108,15 +152,7 @@ pub(super) fn without_bom(bytes: &[u8]) -> &[u8] {
 
 /// Returns the files that an index in `directory` names, without those outside the tree.
 fn parse(directory: &str, bytes: &[u8]) -> Option<BTreeSet<String>> {
-    #[derive(Deserialize)]
-    struct Index {
-        weight_map: BTreeMap<String, String>,
-    }
-    if bytes.len() as u64 > MAX_INDEX_BYTES {
-        return None;
-    }
-    let index: Index = serde_json::from_slice(without_bom(bytes)).ok()?;
-    let paths = BTreeSet::from_iter(index.weight_map.into_values());
+    let paths = Index::<IgnoredAny>::parse(bytes)?.shards;
     let names = paths.iter().filter_map(|path| locate(directory, path));
     Some(names.collect())
 }
@@ -129,7 +165,7 @@ fn locate(directory: &str, path: &str) -> Option<String> {
     let mut components = Vec::new();
     for component in directory.split('/').chain(path.split('/')) {
         match component {
-            "" | "." => {}
+            "" => {}
             ".." => _ = components.pop()?,
             _ => components.push(component),
         }
@@ -158,6 +194,15 @@ mod tests {
         let count = |file| indexes.possible_owners_of(file).count();
         let files = ["unet/b.safetensors", "unet/b.bin", "unet2/b.safetensors"];
         assert_eq!(files.map(count), [1, 0, 0]);
+    }
+
+    #[test]
+    fn spellings_of_one_shard_are_one_name() {
+        let paths = ["a/b", "./a/b", "././a//b", "/a/b", "../a/b"];
+        let weight_map = BTreeMap::from_iter(paths.into_iter().enumerate());
+        let text = json!({"metadata": [], "weight_map": weight_map}).to_string();
+        let index = Index::<IgnoredAny>::parse(text.as_bytes()).unwrap();
+        assert_eq!(Vec::from_iter(index.shards), ["../a/b", "/a/b", "a/b"]);
     }
 
     proptest! {

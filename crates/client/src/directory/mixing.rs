@@ -7,8 +7,9 @@ use std::collections::BTreeSet;
 use super::{
     indexes::Indexes,
     plan::{Goal, Plan, Survey},
+    save_rules::names::save_of,
     tree::{Found, parents, split},
-    weights::{Family, is_configuration, is_index, may_be_weights, may_have_tensors, save_of},
+    weights::{Family, is_configuration, is_index, may_be_weights, may_have_tensors},
 };
 use crate::error::Error;
 
@@ -82,15 +83,19 @@ fn check(plan: &Plan, survey: &mut Survey<'_>) -> Result<(), Error> {
             return Err(survey.refusal(name, STALE));
         }
     }
+    if rivals.is_empty() {
+        return Ok(());
+    }
+    let recorded = plan.record.files.keys();
+    let fetched = BTreeSet::from_iter(recorded.flat_map(|name| models.families_of(name)));
+    let wanted = goal.manifest.files.iter().map(|file| &file.name);
+    let tensors = wanted.filter(|name| may_have_tensors(name));
+    let with_tensors = BTreeSet::from_iter(tensors.flat_map(|name| models.families_of(name)));
     for Rival { name, family } in rivals {
-        let is_member = |name: &String| models.families_of(name).contains(&family);
         // Weights that a user has saved over fetched ones are an edit, which stays as long as the model does.
-        let is_edit =
-            !plan.record.files.contains_key(&name) && plan.record.files.keys().any(is_member);
-        let mut wanted = goal.manifest.files.iter().map(|file| &file.name);
-        let has_tensors = wanted.any(|name| may_have_tensors(name) && is_member(name));
+        let is_edit = !plan.record.files.contains_key(&name) && fetched.contains(&family);
         if changes.arriving.contains(&family) && !is_edit
-            || changes.replaces_part_of(&family) && has_tensors
+            || changes.replaces_part_of(&family) && with_tensors.contains(&family)
         {
             return Err(survey.refusal(&name, STALE));
         }
@@ -148,24 +153,36 @@ struct Changes {
     departing: BTreeSet<Family>,
     /// The directories whose configuration is replaced or removed.
     reconfigured: BTreeSet<String>,
-    /// The directories in which a configuration or weights are replaced or removed.
+    /// The directories in which a configuration or weights are replaced or removed, or weights are added.
     directories: BTreeSet<String>,
 }
 
 impl Changes {
     fn new(plan: &Plan, models: &Models<'_>) -> Self {
         let mut changes = Self::default();
+        // The old version of a file may be absent already, because the user or a killed update has removed it.
+        let mut outgoing = Vec::from_iter(plan.departures.keys().chain(&plan.removed));
         for file in &plan.arrivals {
-            changes.arriving.extend(models.families_of(&file.name));
+            let families = models.families_of(&file.name);
+            match plan.record.files.get(&file.name) {
+                Some(written) if written.version == file.version() => {}
+                Some(_) => outgoing.push(&file.name),
+                None => {
+                    let directories = families.iter().map(|family| family.directory.clone());
+                    changes.directories.extend(directories);
+                }
+            }
+            changes.arriving.extend(families);
         }
-        for name in plan.departures.keys() {
+        for name in outgoing {
             if is_configuration(name) {
                 changes.reconfigured.insert(split(name).0.to_owned());
             }
             changes.departing.extend(models.families_of(name));
         }
         let of_weights = changes.departing.iter().map(|family| &family.directory);
-        changes.directories = of_weights.chain(&changes.reconfigured).cloned().collect();
+        let directories = of_weights.chain(&changes.reconfigured);
+        changes.directories.extend(directories.cloned());
         changes
     }
 

@@ -16,7 +16,7 @@ use super::{
     record::is_reserved,
     saves::{CommitFile, INDEX, Listing, MANIFEST, interrupted},
     source::{Place, Source, is_outage, of_origin},
-    tree::{parents, split},
+    tree::{normalize, parents, split},
     weights::may_be_weights,
 };
 use crate::{
@@ -398,11 +398,6 @@ async fn try_all<T>(
 
 fn is_marker(name: &str) -> bool {
     name.is_empty() || name.ends_with('/')
-}
-
-/// Returns the path that a file system makes of `name`, as for `aws s3 sync`.
-pub(super) fn normalize(name: &str) -> String {
-    Vec::from_iter(name.split('/').filter(|part| !matches!(*part, "" | "."))).join("/")
 }
 
 /// Normalizes the names of `files`, and removes the objects that stand for directories. Returns those directories.

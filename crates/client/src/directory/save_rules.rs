@@ -13,7 +13,7 @@
 // In reading order:
 //
 // - `names`: the files with a meaning; `commit_file`: the index and the manifest; `mark`: who wrote a file;
-// - `change`: what a writer must do;
+// - `change`: what a writer must do; `stage`: the order of its files;
 // - `model`: the commit of a model; `earlier`: what that replaces;
 // - `folder`: the commit of any other directory;
 // - `steps`: a directory with one save for each step.
@@ -24,7 +24,8 @@ mod earlier;
 mod folder;
 pub(super) mod mark;
 mod model;
-mod names;
+pub(super) mod names;
+mod stage;
 mod steps;
 
 pub use change::Change;
@@ -34,4 +35,5 @@ pub use earlier::EarlierSave;
 pub use folder::FolderSave;
 pub use model::ModelSave;
 pub use names::{GUARD, INDEX, MANIFEST, PUBLISHED, SINGLE_FILE, SPARE};
+pub use stage::Stage;
 pub use steps::{POLL_INTERVAL, delete_step, parse_step, publish_step, published_step};

@@ -7,8 +7,8 @@ pub(super) use super::save_rules::{CommitFile, GUARD, INDEX, MANIFEST, SPARE};
 use super::{
     indexes::MAX_INDEX_BYTES,
     manifest::{Digest, FileEntry, OtherSaves},
-    save_rules::{SINGLE_FILE, mark::place_of},
-    weights::{EntryPoint, save_of},
+    save_rules::{SINGLE_FILE, mark::place_of, names::save_of},
+    weights::EntryPoint,
 };
 use crate::error::{Error, ErrorKind};
 

@@ -65,6 +65,11 @@ pub(super) fn split(name: &str) -> (&str, &str) {
     name.rsplit_once('/').unwrap_or(("", name))
 }
 
+/// Returns the path that a file system makes of `name`, as for `aws s3 sync`.
+pub(super) fn normalize(name: &str) -> String {
+    Vec::from_iter(name.split('/').filter(|part| !matches!(*part, "" | "."))).join("/")
+}
+
 /// Returns the directories above `name`, from its own to the empty name of the top.
 pub(super) fn parents(name: &str) -> impl Iterator<Item = &str> {
     let ends = name.rmatch_indices('/').map(|(end, _)| end);

@@ -12,9 +12,8 @@ use super::{
     plan,
     record::{RECORD, Record, WORKSPACE, Written, source_of},
     replacement::{Models, Replacement},
-    resolve::normalize,
     saves::{GUARD, MANIFEST, SPARE},
-    tree::{Found, Tree, parents, split},
+    tree::{Found, Tree, normalize, parents, split},
     weights::{EntryPoint, Family, is_index},
 };
 
@@ -67,11 +66,6 @@ impl UploadPlan {
         name.split('/').any(is_own) || format!("/{name}").contains("/.cache/huggingface/")
     }
 
-    /// Returns whether a loader looks for weights by this name, so that it must be stored after their shards.
-    pub fn is_entry_point(name: &str) -> bool {
-        EntryPoint::parse(name).is_some()
-    }
-
     /// Returns whether the upload concerns `name`.
     pub fn selects(&self, name: &str) -> bool {
         !Self::is_record(name) && self.patterns.selects(name)
@@ -106,7 +100,13 @@ impl UploadPlan {
 
     /// Returns whether the upload can make anything obsolete by itself: it has a model, or has been fetched.
     pub fn may_replace(&self) -> bool {
-        self.names.iter().any(|name| Self::is_entry_point(name)) || !self.records.is_empty()
+        self.families().next().is_some() || !self.records.is_empty()
+    }
+
+    /// Returns the family of each uploaded entry point.
+    fn families(&self) -> impl Iterator<Item = Family> {
+        let names = self.names.iter();
+        names.filter_map(|name| Some(EntryPoint::parse(name)?.family))
     }
 
     /// Returns the names of the uploaded indexes.
@@ -138,9 +138,28 @@ impl UploadPlan {
 
     /// Returns the names among those that are `stored` which a loader might prefer to the uploaded weights.
     pub fn rivals(&self, stored: &BTreeSet<String>) -> Vec<String> {
-        let models = self.replacement.models(&self.names, stored);
-        let mut rivals = BTreeSet::from_iter(models.keys().flat_map(Family::rivals));
-        rivals.retain(|name| stored.contains(name) && !self.names.contains(name));
+        let mut families = BTreeSet::new();
+        for family in self.families() {
+            families.extend(family.with_preferred());
+            families.extend(family.consolidated());
+        }
+        let mut rivals = BTreeSet::from_iter(families.iter().flat_map(Family::rivals));
+        // Without an index, vLLM loads all the files of a format.
+        families.retain(|family| {
+            let names = family.entry_points();
+            !names
+                .iter()
+                .any(|name| is_index(name) && stored.contains(name))
+        });
+        let is_loose = |name: &&String| {
+            Family::suggested_by(name).is_some_and(|family| families.contains(&family))
+        };
+        rivals.extend(stored.iter().filter(is_loose).cloned());
+        let is_uploaded = |name: &String| {
+            let mut owners = self.replacement.after.owners_of(name);
+            self.names.contains(name) || owners.any(|index| self.names.contains(index))
+        };
+        rivals.retain(|name| stored.contains(name) && !is_uploaded(name));
         Vec::from_iter(rivals)
     }
 

@@ -1,10 +1,13 @@
 //! Recognizes the names by which a loader finds a model's weights. Only [an index](super::indexes) knows its shards.
 
-use super::{manifest::is_hex, tree::split};
+use super::{save_rules::names::save_of, tree::split};
 
 const SAFETENSORS: &str = "safetensors";
 const PICKLE: &str = "bin";
 const GGUF: &str = "gguf";
+
+/// The stem of the weights in Mistral's own format.
+const CONSOLIDATED: &str = "consolidated";
 
 /// The stems of PyTorch's files, each with that of the safetensors which transformers, diffusers or PEFT takes first.
 const PREFERRED_STEMS: [(&str, &str); 3] = [
@@ -64,7 +67,7 @@ fn parse_single<'a>(file: &'a str, extension: &str) -> Option<(&'a str, Option<&
         Some((stem, variant)) => (stem, Some(variant)),
         None => (base, None),
     };
-    let is_known = stem.ends_with("model") || stem == "consolidated";
+    let is_known = stem.ends_with("model") || stem == CONSOLIDATED;
     (is_known && !base.contains("-of-")).then_some((stem, variant))
 }
 
@@ -85,8 +88,10 @@ impl Family {
     /// available, and must never cause a deletion.
     pub(super) fn suggested_by(name: &str) -> Option<Self> {
         let (directory, file) = split(name);
-        let (numbered, rest) = file.split_once("-of-")?;
-        let (base, _number) = numbered.rsplit_once('-')?;
+        // The name of the model may have these letters too, as in `Mixture-of-Experts`.
+        let (numbered, rest) = file.rsplit_once("-of-")?;
+        let (base, number) = numbered.rsplit_once('-')?;
+        number.parse::<u64>().ok()?;
         // This format has no index: llama.cpp finds the parts of a model by these names.
         if extension_of(file) == GGUF {
             return Some(Self {
@@ -125,28 +130,45 @@ impl Family {
         Vec::from_iter(files.iter().map(|file| join(&self.directory, file)))
     }
 
-    /// Returns the entry points that a loader might take instead of one of this family's. They include its own.
-    pub(super) fn rivals(&self) -> Vec<String> {
-        let mut names = self.entry_points();
+    /// Returns this family, and the safetensors that loaders take first if it is of PyTorch's files.
+    pub(super) fn with_preferred(&self) -> Vec<Self> {
+        let mut families = vec![self.clone()];
         let stems = PREFERRED_STEMS.iter().find(|(stem, _)| *stem == self.stem);
         if let Some((_, stem)) = stems
             && self.extension == PICKLE
         {
-            let preferred = Self {
+            families.push(Self {
                 stem: (*stem).to_owned(),
                 extension: SAFETENSORS,
                 ..self.clone()
-            };
-            names.extend(preferred.entry_points());
+            });
         }
+        families
+    }
+
+    /// Returns the entry points that a loader might take instead of one of this family's. They include its own.
+    pub(super) fn rivals(&self) -> Vec<String> {
+        let families = self.with_preferred();
+        let mut names = Vec::from_iter(families.iter().flat_map(Self::entry_points));
         // Any stem can have an index, but only a known one has a single file.
         names.retain(|name| EntryPoint::parse(name).is_some());
         names
     }
 
-    /// Returns whether `name` has this family's format, and is in or below its directory.
-    pub(super) fn could_have(&self, name: &str) -> bool {
-        is_below(name, &self.directory) && extension_of(name) == self.extension
+    /// Returns the weights in Mistral's format that vLLM takes instead of this family, if that is one of transformers.
+    /// They are another model, so they are no [rivals](Self::rivals).
+    pub(super) fn consolidated(&self) -> Option<Self> {
+        let is_default = self.variant.is_none() && matches!(&*self.stem, "model" | "pytorch_model");
+        is_default.then(|| Self {
+            stem: CONSOLIDATED.to_owned(),
+            extension: SAFETENSORS,
+            ..self.clone()
+        })
+    }
+
+    /// Returns whether `name` has this family's format.
+    pub(super) fn has_format_of(&self, name: &str) -> bool {
+        extension_of(name) == self.extension
     }
 }
 
@@ -182,15 +204,6 @@ pub(super) fn may_have_tensors(name: &str) -> bool {
 /// Returns whether `name` can belong to a [`Family`].
 pub(super) fn may_be_weights(name: &str) -> bool {
     may_have_tensors(name) || is_index(name)
-}
-
-/// Returns the ID of the save in a name that the Python package has generated: `model-ID-N-of-M.safetensors`.
-pub(super) fn save_of(name: &str) -> Option<&str> {
-    let base = split(name).1.strip_suffix(".safetensors")?;
-    match Vec::from_iter(base.split('-'))[..] {
-        ["model", save, _, "of", _] if is_hex(save, 12) => Some(save),
-        _ => None,
-    }
 }
 
 /// Returns whether `name` is that of a file which describes the weights in its directory.

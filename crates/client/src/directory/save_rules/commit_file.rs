@@ -5,16 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::names::{INDEX, without_dot};
-use crate::directory::indexes::without_bom;
+use crate::directory::indexes::{Index, without_bom};
 
-/// The stored form of an index. Its `metadata` is [`SaveMetadata`], beside the entries of other programs.
-#[derive(Deserialize, Serialize)]
-pub(super) struct StoredIndex<Metadata, Weights> {
-    pub(super) metadata: Option<Metadata>,
-    pub(super) weight_map: Weights,
-}
-
-/// The entries that a save adds to the metadata of its index.
+/// The entries that a save adds to the metadata of its index, beside those of other programs.
 #[derive(Default, Deserialize, Serialize)]
 pub(super) struct SaveMetadata {
     /// The SHA-256 of each file beside the weights.
@@ -56,15 +49,13 @@ pub(in crate::directory) enum CommitFile {
 impl CommitFile {
     /// Parses the file `name`. Returns `None` if it is only some file with such a name.
     pub(in crate::directory) fn parse(name: &str, bytes: &[u8]) -> Option<Self> {
-        let bytes = without_bom(bytes);
         if name.rsplit('/').next() != Some(INDEX) {
-            let StoredManifest { id, files } = serde_json::from_slice(bytes).ok()?;
+            let StoredManifest { id, files } = serde_json::from_slice(without_bom(bytes)).ok()?;
             let is_own =
                 u128::from_str_radix(&id, 16).is_ok_and(|random| id == manifest_id(random));
             return is_own.then_some(Self::Manifest(files));
         }
-        let index: StoredIndex<SaveMetadata, BTreeMap<String, String>> =
-            serde_json::from_slice(bytes).ok()?;
+        let index = Index::<SaveMetadata>::parse(bytes)?;
         let SaveMetadata { hashes, replaces } = index.metadata.unwrap_or_default();
         let plain = |name: String| without_dot(&name).to_owned();
         let hashes = hashes.map(|hashes| {
@@ -72,7 +63,7 @@ impl CommitFile {
             entries.map(|(name, hash)| (plain(name), hash)).collect()
         });
         Some(Self::Index {
-            shards: index.weight_map.into_values().map(plain).collect(),
+            shards: index.shards,
             hashes,
             replaces,
         })

@@ -4,6 +4,7 @@ use super::{
     change::Change,
     commit_file::{StoredManifest, manifest_id},
     names::{GUARD, MANIFEST, SPARE},
+    stage::Stage,
 };
 
 /// One save of a set of files: [`begin`](Self::begin), the files, and then [`commit`](Self::commit).
@@ -45,7 +46,7 @@ impl FolderSave {
     /// Returns whether a file must be stored after all others, because a loader that knows no manifest takes it for
     /// the sign of a whole model.
     pub fn is_stored_last(name: &str) -> bool {
-        name.ends_with("model.safetensors") || name.ends_with(".index.json")
+        Stage::of(name) != Stage::Data
     }
 
     /// Returns the changes before the first file. An earlier save must not look complete while its files are replaced.

@@ -8,12 +8,15 @@ use serde_json::{Map, Value, json};
 
 use super::{
     change::Change,
-    commit_file::{SaveMetadata, StoredIndex},
+    commit_file::SaveMetadata,
     earlier::EarlierSave,
     mark,
-    names::{INDEX, SINGLE_FILE, is_inside, without_dot},
+    names::{INDEX, SINGLE_FILE, is_inside, save_id, shard_name, without_dot},
 };
-use crate::error::{Error, ErrorKind};
+use crate::{
+    directory::indexes::StoredIndex,
+    error::{Error, ErrorKind},
+};
 
 /// One save of a model to a directory.
 #[derive(Debug)]
@@ -30,14 +33,14 @@ impl ModelSave {
     pub fn new(directory: &str, random: u128) -> Self {
         Self {
             directory: directory.to_owned(),
-            id: format!("{:012x}", random % (1 << 48)),
+            id: save_id(random),
             hashes: BTreeMap::new(),
         }
     }
 
     /// Returns the names of `count` shards.
     pub fn shard_names(&self, count: usize) -> Vec<String> {
-        let name = |number| format!("model-{}-{number:05}-of-{count:05}.safetensors", self.id);
+        let name = |number| shard_name(&self.id, number, count);
         (1..=count).map(name).collect()
     }
 
