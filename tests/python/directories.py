@@ -1,9 +1,12 @@
 """The command's transfers of directories, and a cache for them."""
 
+import http.client
 import os
 import subprocess
+import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
@@ -59,6 +62,41 @@ class Site:
         result = self.run(*words, **options)
         assert result.returncode == 0, result
         return result.stderr
+
+    @contextmanager
+    def refusing(self, is_refused: Callable[[str], bool]) -> Iterator[None]:
+        """Denies some of the command's S3 requests, which `is_refused` gets as `METHOD PATH`."""
+        address = self.mirror.cache.url.removeprefix("http://")
+
+        class Relay(BaseHTTPRequestHandler):
+            protocol_version = "HTTP/1.1"
+
+            def relay(self) -> None:
+                body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+                status, headers, data = 403, [], b"<Error><Code>AccessDenied</Code></Error>"
+                if not is_refused(f"{self.command} {self.path}"):
+                    with closing(http.client.HTTPConnection(address, timeout=TIMEOUT)) as cache:
+                        cache.request(self.command, self.path, body, dict(self.headers))
+                        response = cache.getresponse()
+                        status, headers, data = response.status, response.getheaders(), response.read()
+                self.send_response_only(status)
+                fields = {"content-length": str(len(data))} | {name.lower(): value for name, value in headers}
+                fields.pop("transfer-encoding", None)
+                for name, value in fields.items():
+                    self.send_header(name, value)
+                self.end_headers()
+                self.wfile.write(b"" if self.command == "HEAD" else data)
+
+            do_DELETE = do_GET = do_HEAD = do_POST = do_PUT = relay
+
+        with ThreadingHTTPServer(("127.0.0.1", 0), Relay) as server:
+            threading.Thread(target=server.serve_forever, args=[0.01]).start()
+            self.environment["INFINICACHE_SERVERS"] = f"http://127.0.0.1:{server.server_port}"
+            try:
+                yield
+            finally:
+                self.environment["INFINICACHE_SERVERS"] = self.mirror.cache.address
+                server.shutdown()
 
     def store(self, path: str, files: Files) -> None:
         """Makes these the only objects below `path`."""

@@ -44,7 +44,7 @@ INDEX = "model.safetensors.index.json"
 SAVED = ["config.json", "tokenizer.json", "1_Pooling/config.json"]
 # `a` is a file at one time, and a directory at another.
 OTHERS = ["notes.txt", "logs/events", "a", "a/b", "é #1.txt"]
-PATTERNS = ["*.json", "*.safetensors", "*fp16*", "logs/", "*.txt", "a*"]
+PATTERNS = ["*.json", "*.safetensors", "*fp16*", "logs/", "*.txt", "a*", "*-of-*2.*"]
 
 pytestmark = pytest.mark.usefixtures("patient_saves")
 
@@ -102,6 +102,9 @@ class History:
         self.edited: dict[str, str] = {}
         # The fetched bytes of each edited file.
         self.originals: Files = {}
+        # The fetched bytes of the files that the user has deleted: ever, and since the last `get`.
+        self.deleted: Files = {}
+        self.just_deleted: Files = {}
         # The sources that have not changed since they were last fetched.
         self.unchanged: set[str] = set()
         # The user's files that were found to equal a source's. They may stay when it loses them.
@@ -301,6 +304,8 @@ class History:
         print(name)
         if name in disk and self.random.random() < 0.3:
             (self.folder / name).unlink()
+            if name in self.fetched or name in self.edited:
+                self.deleted[name] = self.just_deleted[name] = self.originals.get(name, disk[name])
             for known in self.own, self.fetched, self.edited, self.originals:
                 known.pop(name, None)
         elif not clashes(name, disk):
@@ -343,6 +348,7 @@ class History:
         files = self.sources[source]
         selected = {name for name in files if selects(include, exclude, name)}
         held = {name for name, other in self.fetched.items() if other == source}
+        just_deleted, self.just_deleted = self.just_deleted, {}
 
         for state in [after, *(state for _, state in states)]:
             # The user's files and those of other sources stay. Only a user's copy of a source's file may be updated.
@@ -355,7 +361,7 @@ class History:
 
         self.counts["get"] += 1
         self.unchanged.add(source)
-        self.check_models(source, before, after)
+        self.check_models(source, just_deleted | before, after)
         for line in result.stderr.splitlines():
             assert "edited" not in line or not any(json.dumps(name, ensure_ascii=False) in line for name in held), line
         for name in selected | held & files.keys():
@@ -401,14 +407,24 @@ class History:
                 self.originals.pop(name, None)
 
     def check_models(self, source: str, before: Files, after: Files) -> None:
-        """Checks that a successful update has left no model with parts of two versions."""
+        """Checks that a successful update has left no model with parts of two versions.
+
+        `before` includes the files that the user has just deleted.
+        """
         files = self.sources[source]
         edited = {name for name, other in self.edited.items() if other == source and after[name] != files.get(name)}
-        is_reconfigured = "config.json" in before and after.get("config.json") != before["config.json"]
+        config = after.get("config.json")
+        is_reconfigured = "config.json" in before and config != before["config.json"]
+        is_source_config = self.fetched.get("config.json") == source
+        # A configuration that the source does not list may have been evicted, and then replaced.
+        is_retained = is_source_config and config and "config.json" not in files
         for family in self.families:
             tensors = self.load_family(after, family) or []
             assert len(set(map(int, tensors))) <= 1, f"shards of two versions: {tensors}"
-            if is_reconfigured and self.fetched.get("config.json") == source:
+            if is_retained:
+                added = after.keys() - before.keys() - self.deleted.keys()
+                assert not added & {family.single, *family.indexes}, "new weights have got an old configuration"
+            if is_reconfigured and (is_source_config or config and "config.json" in self.deleted):
                 parts = {family.single, *(shard for index in family.indexes for shard in shards_of(files, index))}
                 assert not parts & edited, "edited weights have got a new configuration"
         for name in filter(is_weights, edited & files.keys()):
@@ -425,7 +441,8 @@ class History:
         files = self.sources[source]
         if "has been edited" in message:
             self.counts["refusal for edited weights"] += 1
-            may_differ = source not in self.unchanged or name not in files
+            returns_changed = any(files.get(it) != data for it, data in self.deleted.items() if it not in disk)
+            may_differ = source not in self.unchanged or name not in files or returns_changed
             return is_weights(name) and name in self.edited and may_differ
         if "could be loaded" in message:
             is_retained = name not in files and ("scratch" in source or name in self.adopted)

@@ -1,6 +1,7 @@
 """Which weights `put` of a directory deletes, and which updates `get` refuses. Indexes decide both."""
 
 import json
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -9,6 +10,7 @@ import pytest
 from directories import Files, Site, write
 from layouts import SHARD_NAMES, Family
 from samples import contents
+from stepping import KILL
 
 from infinicache import fetch_directory
 
@@ -124,6 +126,57 @@ def test_failed_put_stores_no_index_and_deletes_nothing(site: Site, source: str,
     assert old.items() <= site.files(source).items()
 
 
+@pytest.mark.parametrize("shard", ["model.safetensors", "vision_model.safetensors", "model.00001.safetensors"])
+def test_index_is_stored_after_shards_of_any_name(site: Site, source: str, tmp_path: Path, shard: str) -> None:
+    site.store(source, old := MODEL.files(1, 2))
+    write(tmp_path, {INDEX: index_of(shard), shard: b"2"})
+    with site.refusing(lambda request: request.startswith("PUT") and request.split("?")[0].endswith(shard)):
+        assert site.run("put", f"s3://{source}", tmp_path).returncode
+    assert site.files(source) == old
+
+
+@pytest.mark.parametrize("refused", ["^(DELETE|POST .*delete)", "^GET .*/other/"], ids=["delete", "read"])
+def test_put_fails_if_it_cannot_delete_what_hides_it(site: Site, source: str, tmp_path: Path, refused: str) -> None:
+    other = {f"other/{INDEX}": index_of("absent.safetensors")}
+    write(tmp_path, new := MODEL.files(2, 2))
+    with site.refusing(lambda request: bool(re.search(refused, request))):
+        # The new index hides these shards.
+        site.store(source, other | MODEL.files(1, 3))
+        assert "may remain" in site.check("put", f"s3://{source}", tmp_path)
+        site.store(source, other | MODEL.files(1))
+        result = site.run("put", f"s3://{source}", tmp_path)
+    assert result.returncode and f'"{MODEL.single}"' in result.stderr, result.stderr
+    site.check("put", f"s3://{source}", tmp_path)
+    assert site.files(source) == other | new
+
+
+@pytest.mark.parametrize(
+    ("kept", "new", "flags"),
+    [
+        ("model.safetensors", CONFIG | MODEL.files(2, 2), ["--nx"]),
+        ("model.safetensors", {INDEX: index_of("a.safetensors", "absent.safetensors"), "a.safetensors": b""}, []),
+        # vLLM prefers this stem. Without an index, it loads all safetensors.
+        ("consolidated.safetensors", MODEL.files(2, 2), []),
+        ("model-00001-of-00002.safetensors", MODEL.files(2), []),
+        ("model-00001-of-00002.safetensors", Family(extension="bin").files(2), []),
+    ],
+    ids=["skipped file", "absent shard", "other stem", "evicted index", "evicted index of another format"],
+)
+def test_put_names_the_weights_that_stay_in_its_way(
+    site: Site, source: str, tmp_path: Path, kept: str, new: Files, flags: list[str]
+) -> None:
+    site.store(source, old := CONFIG | {kept: b"1"})
+    assert f'instead of the uploaded weights: "{kept}"' in put(site, source, tmp_path, new, *flags)
+    assert site.files(source) == old | new
+
+
+def test_single_file_is_no_rival_of_the_index_that_names_it(site: Site, source: str, tmp_path: Path) -> None:
+    """MLX writes such an index."""
+    site.store(source, old := MODEL.files(1))
+    assert not put(site, source, tmp_path, new := {INDEX: index_of(MODEL.single)}, "--quiet")
+    assert site.files(source) == old | new
+
+
 def test_put_deletes_what_get_has_left_out_only_for_new_weights(site: Site, source: str, tmp_path: Path) -> None:
     pickle = Family(extension="bin")
     site.store(source, old := pickle.files(1) | MODEL.files(1))
@@ -175,9 +228,13 @@ def test_truncated_shard_of_a_hub_gets_no_new_configuration(site: Site, tmp_path
     assert contents(tmp_path) == old | damage
 
 
-def test_truncated_part_of_a_gguf_stops_only_its_own_update(site: Site, source: str, tmp_path: Path) -> None:
-    first, second = (f"chat-Q8_0-0000{number}-of-00002.gguf" for number in (1, 2))
-    other = "chat-Q4_0-00001-of-00001.gguf"
+@pytest.mark.parametrize("model", ["chat", "Mixture-of-Experts", "chat-Chain-of-Thought"])
+@pytest.mark.parametrize("end", ["-00001-of-00001", ""], ids=["one part", "not split"])
+def test_truncated_part_of_a_gguf_stops_only_its_own_update(
+    site: Site, source: str, tmp_path: Path, model: str, end: str
+) -> None:
+    first, second = (f"{model}-Q8_0-0000{number}-of-00002.gguf" for number in (1, 2))
+    other = f"{model}-Q4_0{end}.gguf"
     site.store(source, dict.fromkeys([first, second, other], b"1"))
     site.check(*get(source, tmp_path))
     write(tmp_path, {first: b""})
@@ -210,6 +267,52 @@ def test_own_weights_hide_no_update(site: Site, source: str, tmp_path: Path, fet
     assert 'model.safetensors" could be loaded' in site.run(*get(source, tmp_path)).stderr
 
 
+def test_weights_saved_in_place_hide_no_update(site: Site, source: str, tmp_path: Path) -> None:
+    """`save_pretrained` deletes the shards, and the index of a model's next version has the same bytes."""
+    shards = [f"model-0000{number}-of-00002.safetensors" for number in (1, 2)]
+    site.store(source, CONFIG | {INDEX: index_of(*shards)} | dict.fromkeys(shards, b"1"))
+    site.check(*get(source, tmp_path))
+    for name in shards:
+        (tmp_path / name).unlink()
+    write(tmp_path, MODEL.files(7))
+    site.client.put_many({f"{source}/{name}": b"2" for name in shards})
+    assert 'model.safetensors" could be loaded' in site.run(*get(source, tmp_path)).stderr
+
+
+@pytest.mark.parametrize("deleted", ["config.json", "layers-1.safetensors"])
+def test_deleted_file_returns_beside_an_edit_only_in_its_old_version(
+    site: Site, source: str, tmp_path: Path, deleted: str
+) -> None:
+    site.store(source, CONFIG | MODEL.files(1, 2, "by layer"))
+    site.check(*get(source, tmp_path))
+    write(tmp_path, {"layers-0.safetensors": b"mine"})
+    (tmp_path / deleted).unlink()
+    site.check(*get(source, tmp_path))
+    (tmp_path / deleted).unlink()
+    site.client.put(f"{source}/{deleted}", b"2")
+    result = site.run(*get(source, tmp_path))
+    assert result.returncode == 1 and 'layers-0.safetensors" has been edited' in result.stderr
+
+
+def test_eviction_after_a_killed_update_mixes_nothing(site: Site, path: str, tmp_path: Path) -> None:
+    site.store(path, CONFIG | (weights := MODEL.files(1)))
+    site.check(*get(path, tmp_path))
+    site.store(path, {"config.json": b"2"} | MODEL.files(2))
+    site.run(*get(path, tmp_path), on_call=lambda _: None if (tmp_path / "config.json").exists() else KILL)
+    site.client.delete(f"{path}/{MODEL.single}")
+    assert 'model.safetensors" could be loaded' in site.run(*get(path, tmp_path)).stderr
+    assert contents(tmp_path) == weights
+
+
+def test_evicted_configuration_gets_no_weights_of_another_format(site: Site, path: str, tmp_path: Path) -> None:
+    site.store(path, old := CONFIG | Family(extension="bin").files(1))
+    site.check(*get(path, tmp_path / "copy"))
+    put(site, path, tmp_path / "new", {"config.json": b"2"} | MODEL.files(2))
+    site.client.delete(f"{path}/config.json")
+    assert 'config.json" could be loaded' in site.run(*get(path, tmp_path / "copy")).stderr
+    assert contents(tmp_path / "copy") == old
+
+
 def test_evicted_shard_of_any_name_is_not_mixed_with_new_ones(site: Site, path: str, tmp_path: Path) -> None:
     site.store(path, old := MODEL.files(1, 2, "by layer"))
     site.check(*get(path, tmp_path))
@@ -226,3 +329,19 @@ def test_weights_follow_their_index_whatever_the_patterns(site: Site, source: st
         site.store(source, files | half)
         site.check(*get(source, tmp_path, "--include=config.json" if version else "--exclude=*fp16*"))
         assert contents(tmp_path) == files
+
+
+@pytest.mark.parametrize(("naming", "pattern"), [("save_pretrained", "*-of-00002.*"), ("by layer", "layers-[01].*")])
+def test_whole_model_stays_whole(site: Site, source: str, tmp_path: Path, naming: str, pattern: str) -> None:
+    """The patterns select all of the old shards, but not of the new ones."""
+    for count in 2, 3:
+        site.store(source, files := CONFIG | MODEL.files(count, count, naming))
+        site.check(*get(source, tmp_path, "--include=*.json", f"--include={pattern}"))
+        assert contents(tmp_path) == files
+
+
+def test_part_of_a_model_stays_a_part(site: Site, source: str, tmp_path: Path) -> None:
+    for version, pattern in enumerate(["layers-0.*", "config.json"]):
+        site.store(source, CONFIG | MODEL.files(version, 3, "by layer"))
+        site.check(*get(source, tmp_path, "--include=*.json", f"--include={pattern}"))
+        assert contents(tmp_path).keys() == {*CONFIG, INDEX, "layers-0.safetensors"}
