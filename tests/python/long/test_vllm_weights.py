@@ -155,7 +155,7 @@ def test_reload_selects_the_same_tensors_as_the_first_load(client: Client, path:
     def choose_experts(loader: Any, _: object) -> None:
         loader.local_expert_ids = {1}
         # vLLM does that for torchao.
-        loader.load_config.safetensors_load_strategy = "eager"
+        loader.load_config.safetensors_load_strategy = "lazy"
 
     monkeypatch.setattr(DefaultModelLoader, "_init_ep_weight_filter", choose_experts)
     client.put_many({f"{path}/{name}": data for name, data in sharded().items()})
@@ -168,7 +168,7 @@ def test_reload_selects_the_same_tensors_as_the_first_load(client: Client, path:
     first.load_weights(model, config)
     [step] = later.open_all(config, model)
     assert step.layout() == model._infinicache.check.first and len(step.layout()) < 72
-    assert later.load_config.safetensors_load_strategy == "eager"
+    assert later.load_config.safetensors_load_strategy == "lazy"
 
 
 def test_step_may_have_a_name_twice_like_the_first_model() -> None:
