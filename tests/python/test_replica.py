@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
+from harness import until
 
 from infinicache import vllm
 from infinicache._follower import is_outage
@@ -50,6 +51,7 @@ def serving() -> Iterator[tuple[Engine, Any]]:
     engine.calls.clear()
     yield engine, replica
     engine.may_load.set()
+    until(lambda: replica.step)
     loop.call_soon_threadsafe(loop.stop)
     thread.join()
 
