@@ -39,7 +39,10 @@ def _suggest_hub(client: Client, path: str, error: Exception) -> None:
     with contextlib.suppress(OSError, ValueError):
         if path.partition("/")[0] in client.buckets():
             return
-    hint = f"; for a model of a hub, write {HUB_SCHEME}{path}"
+    if path.startswith((".", "/", "~")):
+        hint = f"; expected BUCKET/PREFIX or {HUB_SCHEME}OWNER/NAME, not a local path"
+    else:
+        hint = f"; for a model of a hub, write {HUB_SCHEME}{path}"
     if isinstance(error, OSError):
         error.strerror = f"{error.strerror}{hint}"
         error.args = error.errno, error.strerror

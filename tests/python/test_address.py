@@ -203,6 +203,11 @@ def test_model_without_its_scheme_gets_a_hint(cache: Cache, key_id: str, tmp_pat
             load(name, client=client)
         with pytest.raises((OSError, ValueError), match=f"write hf://{name}"):
             fetch_directory(name, tmp_path / "model", client=client)
+    for path in "./model", "/models/tiny":
+        with pytest.raises((OSError, ValueError), match="not a local path"):
+            load(path, client=client)
+        with pytest.raises((OSError, ValueError), match="not a local path"):
+            fetch_directory(path, tmp_path / "model", client=client)
     with pytest.raises(ValueError, match="write hf://"):
         load("https://hub.invalid/acme/tiny", client=client)
     with pytest.raises(FileNotFoundError) as caught:

@@ -16,6 +16,7 @@ mod class;
 mod greeting;
 mod held_ports;
 mod hibernation;
+mod home;
 mod kept;
 mod last_good;
 mod loops;
@@ -26,11 +27,13 @@ mod replicas;
 mod shutdown;
 mod store_claim;
 mod test_options;
+mod unused;
 mod warnings;
 
 pub use access::AccessFiles;
 pub use class::{ClassPlan, Disks};
 pub use greeting::HOW_TO_STOP;
+pub use home::expand_home;
 pub use own_address::announced_ip;
 pub use plan::{Plan, http_ports, random_secret};
 pub use test_options::TestOptions;
@@ -61,13 +64,13 @@ use store_claim::StoreClaim;
 /// The timeout for a proxy to become ready. It has to wake nodes, possibly on a busy machine.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Runs a cache until SIGINT or SIGTERM.
+/// Runs a cache until SIGINT or SIGTERM, and calls `on_stop` when it begins to stop.
 ///
 /// # Errors
 ///
 /// If the cache cannot be started, or another cache starts on the same store. No process is left
 /// running in either case.
-pub async fn run(plan: Plan) -> Result<()> {
+pub async fn run(plan: Plan, on_stop: &dyn Fn()) -> Result<()> {
     let mut signals = StopSignals::catch()?;
     if !plan.tls.tls_only || plan.proxies > 1 || plan.gateway.is_enabled() {
         ensure_free(plan.redis, "--port").await?;
@@ -139,6 +142,7 @@ pub async fn run(plan: Plan) -> Result<()> {
         Err(taken) = claiming => Err(taken.into()),
         () = signals.next() => Ok(()),
     };
+    on_stop();
     if let Err(error) = &served
         && let Some(ExitReason::StoreTaken(_)) = error.downcast_ref()
     {

@@ -78,7 +78,8 @@ pub enum Command {
 
     /// Stop the cache that `up --detach` has started
     ///
-    /// It returns once the cache has flushed its writes and stopped.
+    /// It returns once the cache has flushed its writes and stopped, and shows the
+    /// progress. Interrupting or repeating it loses nothing.
     Down(down::Down),
 
     /// Upload a file or a directory, to a key or a bucket

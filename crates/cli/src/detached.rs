@@ -6,7 +6,7 @@
 use std::{
     env,
     fs::{self, DirBuilder, File},
-    io::{self, BufRead, BufReader, Write},
+    io::{self, BufRead, BufReader, Seek, SeekFrom, Write},
     os::unix::fs::{DirBuilderExt, MetadataExt},
     path::PathBuf,
     process::Stdio,
@@ -28,6 +28,15 @@ pub const DEFAULT_PORT: u16 = 6378;
 
 /// How long `down` waits. It exceeds the default timeouts of the final flush and backup.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1800);
+
+/// How long `down` waits before it says why. Most caches stop sooner.
+const EXPLAIN_AFTER: Duration = Duration::from_secs(2);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The text that follows the process ID once the cache is stopping. The `down` of 0.5 then cannot parse the ID, so it
+/// sends no second signal either.
+const STOPPING: &str = " stopping";
 
 /// The files of this user's detached cache on one port.
 pub struct Detached {
@@ -79,6 +88,8 @@ impl Detached {
             log.try_lock().is_ok(),
             "a detached cache runs already: stop it with {down}"
         );
+        // A cache that has failed leaves its process ID behind.
+        let _ = fs::remove_file(&self.pid_file);
         log.set_len(0)?;
         let mut child = launcher::command(&launcher::this_program()?)
             .args(env::args_os().skip(1))
@@ -93,7 +104,7 @@ impl Detached {
         for line in BufReader::new(child.stdout.take().context("no pipe")?).lines() {
             match line? {
                 line if line == HOW_TO_STOP => {
-                    self.show_log(0);
+                    self.show_log();
                     let log = self.log.display();
                     return exit::print(&format!(
                         "{greeting}Its log is {log}. Stop it with {down}.\n"
@@ -103,25 +114,26 @@ impl Detached {
             }
         }
         let status = child.wait()?.code().unwrap_or(1).max(1) as u8;
-        self.show_log(0);
+        self.show_log();
         let summary = "the cache did not start".into();
         Err(ExitReason::Incomplete { summary, status }.into())
     }
 
-    /// Runs `cache` in the process that [`Self::start`] has started.
+    /// Runs `cache` in the process that [`Self::start`] has started. It must call its argument when it begins to stop.
     ///
     /// # Errors
     ///
     /// If `cache` fails.
-    pub fn run(&self, cache: impl FnOnce() -> Result<()>) -> Result<()> {
+    pub fn run(&self, cache: impl FnOnce(&dyn Fn()) -> Result<()>) -> Result<()> {
         // Otherwise it would get the terminal's signals.
         rustix::process::setsid().context("cannot leave the terminal's session")?;
-        cache()?;
+        // The stop may have another cause than `down`, such as `kill`.
+        cache(&|| drop(self.begin_stop(|_| Ok(()))))?;
         let _ = fs::remove_file(&self.pid_file);
         Ok(())
     }
 
-    /// Stops the cache, and waits until all its processes have ended.
+    /// Stops the cache unless it is stopping already, and shows its log until all its processes have ended.
     ///
     /// # Errors
     ///
@@ -131,30 +143,61 @@ impl Detached {
         let log = File::open(&self.log)
             .ok()
             .filter(|log| log.try_lock_shared().is_err());
-        let log = log.ok_or(ExitReason::Missing(summary))?;
-        let pid = fs::read_to_string(&self.pid_file).ok();
-        let pid = pid.and_then(|text| Pid::from_raw(text.parse().ok()?));
-        let (logged, began) = (log.metadata()?.len(), Instant::now());
-        kill_process(
-            pid.context("the cache is starting or stopping: try again")?,
-            Signal::TERM,
-        )?;
+        let mut log = log.ok_or(ExitReason::Missing(summary))?;
+        log.seek(SeekFrom::End(0))?;
+        let pid = self.begin_stop(|pid| Ok(kill_process(pid, Signal::TERM)?))?;
+        let began = Instant::now();
+        let mut has_explained = false;
         while log.try_lock_shared().is_err() {
             ensure!(
                 began.elapsed() < STOP_TIMEOUT,
-                "the cache is still stopping: see {}",
-                self.log.display()
+                "the cache is still stopping: run this command again to keep waiting"
             );
-            thread::sleep(Duration::from_millis(20));
+            if !has_explained && began.elapsed() >= EXPLAIN_AFTER {
+                has_explained = true;
+                exit::notice(format_args!(
+                    "waiting for the cache to flush its writes and stop; Ctrl-C ends only this wait. To \
+                     stop at once and lose unflushed writes, run `kill {}`",
+                    pid.as_raw_nonzero()
+                ));
+            }
+            show_rest(&mut log);
+            thread::sleep(POLL_INTERVAL);
         }
-        self.show_log(logged as usize);
+        show_rest(&mut log);
         ensure!(!self.pid_file.exists(), "the cache did not stop cleanly");
         Ok(())
     }
 
-    /// Copies the log from the offset `start` to standard error.
-    fn show_log(&self, start: usize) {
-        let log = fs::read(&self.log).unwrap_or_default();
-        let _ = io::stderr().write_all(log.get(start..).unwrap_or_default());
+    /// Calls `signal` and marks the cache as stopping, unless it has that mark. Returns the process ID of `up`.
+    ///
+    /// A second signal would make the cache give up its final flush, and lose acknowledged writes.
+    fn begin_stop(&self, signal: impl FnOnce(Pid) -> Result<()>) -> Result<Pid> {
+        const NO_PID: &str = "the cache is starting or has nearly stopped: try again";
+        let file = File::options().read(true).append(true).open(&self.pid_file);
+        let mut file = file.context(NO_PID)?;
+        // Without the lock, two commands could both find no mark. Each holder makes only three system calls.
+        file.lock()?;
+        let text = io::read_to_string(&file)?;
+        let number = text.strip_suffix(STOPPING).unwrap_or(&text);
+        let pid = number.parse().ok().and_then(Pid::from_raw);
+        let pid = pid.context(NO_PID)?;
+        if !text.ends_with(STOPPING) {
+            signal(pid)?;
+            file.write_all(STOPPING.as_bytes())?;
+        }
+        Ok(pid)
     }
+
+    /// Copies the whole log to standard error.
+    fn show_log(&self) {
+        if let Ok(mut log) = File::open(&self.log) {
+            show_rest(&mut log);
+        }
+    }
+}
+
+/// Copies what follows the position of `log` to standard error.
+fn show_rest(log: &mut File) {
+    let _ = io::copy(log, &mut io::stderr());
 }

@@ -9,6 +9,14 @@ pub fn bytes(bytes: u64) -> String {
     BinaryBytes(bytes).to_string()
 }
 
+/// Returns a warning if the size that `flag` sets is so small that its unit must have been forgotten.
+pub fn missing_unit(flag: &str, bytes: u64) -> Option<String> {
+    // Larger numbers are sizes in bytes, as a program would write them. 0 turns a feature off.
+    (1..4096)
+        .contains(&bytes)
+        .then(|| format!("{flag} is only {bytes} bytes: add a unit, as in {bytes}GB"))
+}
+
 /// Formats a number with its noun: `1 file`, `2 files`.
 pub fn count(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })

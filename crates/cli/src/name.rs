@@ -214,6 +214,21 @@ pub fn as_model(name: &Name) -> Option<String> {
     matches!(Name::parse(&url), Ok(Name::Repository(_))).then_some(url)
 }
 
+/// Returns the `hf://` name of the model that `name` would be as the address of its page on a hub.
+fn web_address_as_model(name: &Name) -> Option<String> {
+    let Name::Key(key) = name else {
+        return None;
+    };
+    let (scheme, rest) = str::from_utf8(key).ok()?.split_once("://")?;
+    ["http", "https"].contains(&scheme).then_some(())?;
+    let path = rest.split(['?', '#']).next()?;
+    let mut parts = path.split('/').skip(1).peekable();
+    let kind = parts.next_if(|part| ["datasets", "spaces"].contains(part));
+    // What follows is a page of the repository, such as `tree/main`.
+    let parts = Vec::from_iter(kind.into_iter().chain(parts.take(2)));
+    as_model(&Name::Key(parts.join("/").into_bytes()))
+}
+
 /// Adds advice to the `error` for a missing key that is a directory, or looks like a model of the cache's mirror.
 /// `for_directory` says what to do about the former. It may connect, and must be called outside a runtime.
 pub fn explain_miss(
@@ -245,6 +260,10 @@ pub fn explain_miss(
             .then(|| ExitReason::IsDirectory(directory.clone(), for_directory))
     };
     let is_model = async || {
+        if let Some(url) = web_address_as_model(name) {
+            servers.mirror_url().await.ok()?;
+            return Some(ExitReason::MissingScheme(url));
+        }
         // Without a slash, most missing keys would look like a model.
         let object = name.object().filter(|object| !object.key.is_empty())?;
         let url = as_model(name)?;

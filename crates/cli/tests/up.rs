@@ -472,3 +472,68 @@ async fn detached_cache_runs_until_down() {
     TcpListener::bind((Ipv4Addr::LOCALHOST, redis)).unwrap();
     assert_eq!(run(&mut down).await.0, 3);
 }
+
+#[tokio::test]
+async fn repeated_down_waits_for_the_flush() {
+    let [redis, admin, s3] = ports();
+    let directory = tempfile::tempdir().unwrap();
+    let [origin, away, file] = ["origin", "away", "file"].map(|name| directory.path().join(name));
+    fs::create_dir(&origin).unwrap();
+    fs::write(&file, "weights").unwrap();
+    let program = |line: &str| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_infinicache"));
+        command.args(line.split(' ')).kill_on_drop(true);
+        command.env("TMPDIR", directory.path());
+        command
+    };
+    let bucket = format!("ckpt=file://{},write=back,survive=nodes", origin.display());
+    let mut up = command(redis, admin);
+    up.args(["--detach", "--final-flush-timeout=90s", "--bucket", &bucket])
+        .arg(format!("--s3-port={s3}"))
+        .env("TMPDIR", directory.path());
+    assert!(up.output().await.unwrap().status.success());
+    fs::rename(&origin, &away).unwrap();
+    let put = format!(
+        "put s3://ckpt/a {} --server 127.0.0.1:{redis}",
+        file.display()
+    );
+    let put = program(&put).output().await.unwrap();
+
+    // Each `down` is killed once it has shown the progress, except the last.
+    let mut down = None;
+    let mut progress = Vec::new();
+    for _ in 0..3 {
+        let mut command = program(&format!("down --port {redis}"));
+        let child = down.insert(command.stderr(Stdio::piped()).spawn().unwrap());
+        let mut lines = BufReader::new(child.stderr.as_mut().unwrap()).lines();
+        while let Ok(Ok(Some(line))) = time::timeout(DEADLINE, lines.next_line()).await {
+            if line.contains("final_flush_progress") {
+                progress.push(line);
+                break;
+            }
+        }
+    }
+    fs::rename(&away, &origin).unwrap();
+    let stopped = down.unwrap().wait_with_output().await.unwrap();
+    assert!(put.status.success(), "{put:?}");
+    assert!(stopped.status.success(), "{stopped:?}");
+    assert_eq!(fs::read(origin.join("a")).unwrap(), b"weights");
+    assert_eq!(progress.len(), 3);
+    assert!(progress[0].contains("seconds_left"), "{progress:?}");
+}
+
+#[tokio::test]
+async fn tilde_in_a_directory_means_home() {
+    let [redis, admin] = ports();
+    let [home, here] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let mut up = command(redis, admin);
+    up.args(["--disks=64MiB:~/disks", "--store=~/store"])
+        .env("HOME", home.path())
+        .current_dir(here.path());
+    let mut child = up.stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
+    let greeting = time::timeout(DEADLINE, lines.next_line()).await.unwrap();
+    assert!(greeting.unwrap().unwrap().contains("ready"));
+    assert!(home.path().join("disks").is_dir() && home.path().join("store").is_dir());
+    assert_eq!(fs::read_dir(here.path()).unwrap().count(), 0);
+}

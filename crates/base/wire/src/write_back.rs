@@ -22,6 +22,9 @@ pub const UNORDERED: &str = "unordered";
 /// The header with which a client declares that. Its value is `any`.
 pub const ORDER_HEADER: &str = "x-infinicache-order";
 
+/// The header of a response to HeadBucket that says whether writes and deletes change an origin: `true` or `false`.
+pub const WRITES_TO_ORIGIN_HEADER: &str = "x-infinicache-writes-to-origin";
+
 /// The attribute of a flushed object that has the origin's ETag. Clients see the one of their write.
 pub const ORIGIN_ETAG: &str = "origin-etag";
 

@@ -9,6 +9,7 @@ use infinicache_node::config::ample_memory_for_disk;
 use infinicache_policy::kept;
 use infinicache_wire::NodeClass;
 
+use super::expand_home;
 use crate::launcher::Launcher;
 
 /// The nodes of one class: `CLASS=NxSIZE` in memory, or `CLASS=NxSIZE:DIRECTORY` on disk.
@@ -68,7 +69,7 @@ impl FromStr for Disks {
             capacity.0 >= 1 << 20 && !directory.is_empty(),
             "expected at least 1MiB, as in 500GB or 500GB:DIRECTORY"
         );
-        let directory = directory.into();
+        let directory = expand_home(directory.into()).into();
         Ok(Self {
             capacity,
             directory,
@@ -127,7 +128,7 @@ impl FromStr for ClassPlan {
             "expected a comma between two classes"
         );
         // A comma would start another class.
-        let directory = directory.replace("%2C", ",");
+        let directory = expand_home(directory.replace("%2C", ","));
         Ok(Self {
             class: class.parse()?,
             nodes: nodes.parse::<u16>().context(FORM)?.into(),

@@ -5,7 +5,7 @@ use std::path;
 use infinicache_daemon::memory;
 use rustix::fs::statvfs;
 
-use super::{class::ClassPlan, plan::Plan};
+use super::{class::ClassPlan, plan::Plan, unused};
 use crate::human;
 
 /// Returns the warnings about `plan` on this machine.
@@ -16,6 +16,7 @@ pub fn warnings(plan: &Plan) -> Vec<String> {
     for class in &plan.classes {
         warnings.extend(too_little_disk(class, plan.keep_free_percent));
     }
+    warnings.extend(unused::warnings(plan));
     warnings
 }
 

@@ -1,8 +1,9 @@
 //! `infinicache del`: deletes keys, by name or by prefix.
 //!
-//! Only `--origin` uses the gateway. Everything else is a `DEL`, which cannot change an origin.
+//! Only `--origin` may change an origin. Everything else is a `DEL`, which cannot. A caller that has only an access key
+//! must use the gateway instead, so it is refused for a bucket that writes to its origin.
 
-use std::slice;
+use std::{collections::BTreeSet, slice};
 
 use anyhow::{Context, Result, ensure};
 use clap::{ArgGroup, Args};
@@ -91,6 +92,11 @@ impl Del {
             }
             let delete = async |client: &BucketClient| self.delete_objects(client, &object).await;
             self.servers.run_buckets(delete)
+        } else if let Some(objects) = self.needs_gateway(slice::from_ref(&name))? {
+            self.servers.run_buckets(async |client| {
+                check_no_origin(client, &objects).await?;
+                self.delete_objects(client, &objects[0]).await
+            })
         } else {
             let key = key_of(&name)?;
             self.servers.run(async |client| {
@@ -140,6 +146,13 @@ impl Del {
                     .await
             });
         }
+        if let Some(objects) = self.needs_gateway(names)? {
+            return self.servers.run_buckets(async |client| {
+                check_no_origin(client, &objects).await?;
+                self.delete_each(async |at| delete_object(client, &objects[at]).await)
+                    .await
+            });
+        }
         if names.iter().all(is_mirrored) {
             return self.evict(&self.keys);
         }
@@ -157,6 +170,18 @@ impl Del {
             self.delete_each(async |at| Ok(client.delete(&keys[at]).await?))
                 .await
         })
+    }
+
+    /// Returns `names` as objects, if all are in buckets and only the gateway accepts the caller.
+    fn needs_gateway(&self, names: &[Name]) -> Result<Option<Vec<ObjectName>>> {
+        let object = |name: &Name| match name {
+            Name::Object(object) => Some(object.clone()),
+            _ => None,
+        };
+        let Some(objects) = names.iter().map(object).collect() else {
+            return Ok(None);
+        };
+        Ok(name::has_only_access_key(&self.servers)?.then_some(objects))
     }
 
     /// Frees models and images, of which the cache has only copies.
@@ -274,6 +299,21 @@ fn key_of(name: &Name) -> Result<Key> {
     let reason = "a mirror is read-only: `infinicache evict` frees its cached copy";
     let key = name.key().ok_or_else(|| name::unsupported(name, reason))?;
     Ok(Key::from_bytes(key))
+}
+
+/// Fails if deleting any of `objects` through the gateway could change an origin.
+async fn check_no_origin(client: &BucketClient, objects: &[ObjectName]) -> Result<()> {
+    let mut checked = BTreeSet::new();
+    for object in objects.iter().filter(|it| checked.insert(&it.bucket)) {
+        let writes = client.bucket(&object.bucket).writes_to_origin().await;
+        let problem = match writes.with_context(|| format!("bucket {:?}", object.bucket))? {
+            Some(false) => continue,
+            Some(true) => format!("it has an origin: {CHOICES}"),
+            None => format!("it may have an origin: {CHOICES}"),
+        };
+        return Err(name::unsupported(&Name::Object(object.clone()), &problem));
+    }
+    Ok(())
 }
 
 /// Returns whether the object existed.

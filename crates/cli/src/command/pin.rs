@@ -67,11 +67,18 @@ enum Action {
         #[command(flatten)]
         servers: Servers,
     },
+    /// Anything else, such as the name of a model.
+    #[command(external_subcommand)]
+    Unknown(Vec<String>),
 }
 
 impl PinCommand {
     pub fn run(self) -> Result<()> {
         match self.action {
+            Action::Unknown(words) => bail!(ExitReason::Invalid(format!(
+                "pin {:?}: expected ls or rm; to add a pin, run `infinicache warm --pin NAME`",
+                words[0]
+            ))),
             Action::Ls { json, servers } => servers.inspect(async |proxies| {
                 let pins = leader(&servers, proxies)?.pins().await?;
                 if json {

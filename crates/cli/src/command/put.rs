@@ -1,9 +1,10 @@
 //! `infinicache put`: uploads a file, standard input or a directory.
 
 use std::{
+    ffi::OsStr,
     fs::File,
     io,
-    os::fd::AsFd,
+    os::{fd::AsFd, unix::ffi::OsStrExt},
     path::{Path, PathBuf},
 };
 
@@ -16,7 +17,7 @@ use crate::{
     connect::{self, Servers},
     directory::{Patterns, batch::Concurrency, source::SourceTree, upload::DirectoryUpload},
     exit::{self, ExitReason},
-    key::Key,
+    key::{Key, escape},
     name::{self, Naming},
     pipe::FileSnapshot,
     progress::Progress,
@@ -85,6 +86,7 @@ enum Input {
 
 impl Put {
     pub fn run(self) -> Result<()> {
+        self.check_order()?;
         let input = self.input()?;
         let (name, transfers) = match input {
             Input::File(..) => (self.naming.resolve(&self.servers, &self.key)?, 1),
@@ -113,6 +115,20 @@ impl Put {
             }
         };
         result.with_context(|| format!("cannot put {} to {}", self.key, self.servers))
+    }
+
+    /// Refuses arguments in the order of `cp`, which would fail anyway.
+    fn check_order(&self) -> Result<()> {
+        let name = Path::new(OsStr::from_bytes(self.key.as_ref()));
+        let is_swapped = self.file.as_os_str() != "-" && !self.file.exists() && name.exists();
+        ensure!(
+            !is_swapped,
+            "cannot read {file:?}, which does not exist. The name in the cache comes first, so you may \
+             mean `infinicache put {file} {name}`",
+            file = escape(self.file.as_os_str().as_bytes()),
+            name = escape(self.key.as_ref()),
+        );
+        Ok(())
     }
 
     fn input(&self) -> Result<Input> {

@@ -22,7 +22,7 @@ use tokio::runtime::Builder;
 use crate::{
     cluster::{self, AccessFiles, ClassPlan, Disks, Plan, TestOptions},
     detached::{DEFAULT_PORT, Detached},
-    exit, launcher, leash,
+    exit, human, launcher, leash,
 };
 
 /// The minimum memory per node.
@@ -228,24 +228,43 @@ fn port() -> clap::builder::RangedI64ValueParser<u16> {
 impl Up {
     pub fn run(self, log: String) -> Result<()> {
         if self.detached {
-            Detached::on(self.port)?.run(|| self.serve(log))
+            Detached::on(self.port)?.run(|on_stop| self.serve(log, on_stop))
         } else if self.detach {
             Detached::on(self.port)?.start()
         } else {
-            self.serve(log)
+            self.serve(log, &|| ())
         }
     }
 
-    fn serve(self, log: String) -> Result<()> {
+    fn serve(self, log: String, on_stop: &dyn Fn()) -> Result<()> {
         leash::die_with_parent()?;
         launcher::set_process_name();
+        let mut warnings = Vec::from_iter(self.sizes_without_unit());
         let plan = self.plan(log)?;
-        for warning in cluster::warnings(&plan) {
+        warnings.extend(cluster::warnings(&plan));
+        for warning in warnings {
             exit::notice(warning);
         }
         // Stay on the main thread: a child is killed when the thread that spawned it exits.
         let runtime = Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on(cluster::run(plan))
+        runtime.block_on(cluster::run(plan, on_stop))
+    }
+
+    /// Returns a warning for each size that is too small to be meant.
+    fn sizes_without_unit(&self) -> impl Iterator<Item = String> {
+        let sizes = [
+            ("--capacity", self.capacity),
+            ("--max-object-bytes", self.max_object_bytes),
+            ("--buffer-bytes", Some(self.buffer_bytes)),
+            ("--hot-cache-bytes", self.hot_cache_bytes),
+            ("--store-max-bytes", Some(self.tiers.store_max_bytes)),
+            (
+                "--store-bytes-per-second",
+                self.tiers.store_bytes_per_second,
+            ),
+        ];
+        let warning = |(flag, size): (_, Option<ByteSize>)| human::missing_unit(flag, size?.0);
+        sizes.into_iter().filter_map(warning)
     }
 
     fn has_no_plain_port(&self) -> bool {
@@ -361,6 +380,7 @@ impl Up {
         self.access.check()?;
         self.gateway.check(self.access.is_set())?;
         check_preload_file(&self.tiers)?;
+        self.tiers.store = self.tiers.store.map(cluster::expand_home);
         self.tiers.extra_policies = self.gateway.policies();
         self.tiers.write_back = self.gateway.s3.write_back();
         self.tiers.drop_pages_when_idle = self.hibernate_after;
@@ -455,6 +475,19 @@ mod tests {
             ByteSize(1 << 30)
         );
         assert!(plan_error("--capacity 8GiB --memory 256MiB").ends_with("raise it to 911MiB"));
+    }
+
+    #[test]
+    fn sizes_without_a_unit_get_a_warning() {
+        let warnings = |line: &str| {
+            let up = Line::parse_from(["up"].into_iter().chain(line.split(' '))).up;
+            Vec::from_iter(up.sizes_without_unit())
+        };
+        assert_eq!(warnings("--capacity 4GB --hot-cache-bytes 0"), [""; 0]);
+        assert_eq!(
+            warnings("--capacity 4"),
+            ["--capacity is only 4 bytes: add a unit, as in 4GB"]
+        );
     }
 
     #[test]

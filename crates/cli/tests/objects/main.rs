@@ -6,6 +6,7 @@ mod databases;
 mod directories;
 mod help;
 mod listing;
+mod mistakes;
 mod origins;
 mod plain_redis;
 #[expect(dead_code, reason = "other tests use the rest of it")]

@@ -71,7 +71,9 @@ impl Outcome {
         };
         let text = match (&self.code[..], kind) {
             ("", ErrorKind::Unauthorized) => {
-                "access denied: check the access key and its grants".into()
+                "access denied: check the access key and its grants; it is INFINICACHE_ACCESS_KEY_ID with \
+                 INFINICACHE_SECRET_ACCESS_KEY, or else the AWS_ variables"
+                    .into()
             }
             // The reply to HEAD has no document.
             ("", ErrorKind::Unreachable) => {

@@ -6,7 +6,10 @@ use futures_util::stream::{self, BoxStream};
 use http::Method;
 use infinicache_remote::NodeLinks;
 use infinicache_sigv4::IN_PATH;
-use infinicache_wire::{s3_direct::EXHAUSTIVE, write_back::ORDER_HEADER};
+use infinicache_wire::{
+    s3_direct::EXHAUSTIVE,
+    write_back::{ORDER_HEADER, WRITES_TO_ORIGIN_HEADER},
+};
 use percent_encoding::utf8_percent_encode;
 use quick_xml::escape::escape;
 
@@ -253,6 +256,18 @@ impl Bucket {
     pub(super) async fn head(&self, key: &str, request: Request) -> Result<ObjectInfo, Error> {
         let (headers, _) = self.gateways.query(&request).await?;
         ObjectInfo::from_headers(key, &headers)
+    }
+
+    /// Returns whether a write or a delete also changes the bucket's origin, or `None` if the cache is too old to say.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ErrorKind::NotFound`] if the bucket does not exist.
+    pub async fn writes_to_origin(&self) -> Result<Option<bool>, Error> {
+        let request = self.bucket_request(Method::HEAD)?;
+        let (headers, _) = self.gateways.query(&request).await?;
+        let value = headers.get(WRITES_TO_ORIGIN_HEADER);
+        Ok(value.map(|value| value != "false"))
     }
 
     /// Returns one page of the bucket's objects.

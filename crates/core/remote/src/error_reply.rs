@@ -10,6 +10,10 @@ use serde::de::DeserializeOwned;
 
 use crate::released;
 
+/// The advice for `NOAUTH`, whose own text must be that of Redis.
+const NO_PASSWORD: &str = "Set INFINICACHE_PASSWORD_FILE to a file with the cache's password, or use the address \
+    redis://:PASSWORD@HOST:PORT";
+
 /// Returns the error for a leader that lacks a feature. `action` completes "too old to".
 pub(crate) fn leader_too_old(action: &str) -> Error {
     Error::Refused(format!("the leader is too old to {action}; upgrade all proxies").into())
@@ -34,7 +38,10 @@ pub(crate) fn parse_error_reply(text: &str) -> Error {
         UPSTREAM => Error::Unreachable(rest.into()),
         "INDOUBT" => Error::TimedOut(rest.to_owned().into()),
         "NOWRITE" => Error::NoWrite,
-        "NOAUTH" | "WRONGPASS" | "NOPERM" => Error::Refused(Refusal::Unauthorized(text.into())),
+        "NOAUTH" => Error::Refused(Refusal::Unauthorized(
+            format!("{text} {NO_PASSWORD}").into(),
+        )),
+        "WRONGPASS" | "NOPERM" => Error::Refused(Refusal::Unauthorized(text.into())),
         "ERR" => released::parse(rest),
         front::REDIRECT if let Ok(leader) = rest.trim().parse() => {
             Error::Refused(Refusal::Redirect(leader))
@@ -147,8 +154,11 @@ mod tests {
     #[test]
     fn access_errors_are_unauthorized() {
         for reply in ["NOAUTH log in", "WRONGPASS no", "NOPERM not yours"] {
-            let error = parse_error_reply(reply);
-            assert!(matches!(error, Error::Refused(Refusal::Unauthorized(text)) if text == reply));
+            let Error::Refused(Refusal::Unauthorized(text)) = parse_error_reply(reply) else {
+                panic!("{reply}");
+            };
+            assert!(text.starts_with(reply));
+            assert_eq!(text.contains("PASSWORD_FILE"), reply.starts_with("NOAUTH"));
         }
     }
 

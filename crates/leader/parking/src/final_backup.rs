@@ -133,7 +133,9 @@ impl FinalBackup {
     }
 
     async fn back_up(&self, drained: &CancellationToken) -> Result<(), &'static str> {
-        let (mut progressed, mut logged) = (clock::now(), None);
+        let began = clock::now();
+        let mut progressed = began;
+        let mut logged = None;
         loop {
             let is_final = drained.is_cancelled();
             let Remaining { objects, bytes } = Remaining::list(&self.cache).await;
@@ -149,6 +151,7 @@ impl FinalBackup {
                     event = "final_backup_progress",
                     values = objects.len(),
                     bytes,
+                    seconds_left = self.timeout.saturating_sub(now - began).as_secs(),
                     "backing up the remaining values before stopping"
                 );
             }

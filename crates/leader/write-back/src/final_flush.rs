@@ -42,6 +42,7 @@ impl FinalFlush {
 
     /// Waits for the flush, and logs what is left. Clients can write until `drained` is canceled.
     pub async fn run(&self, drained: &CancellationToken) {
+        let began = clock::now();
         let waiting = async {
             drained.cancelled().await;
             let mut due = clock::now();
@@ -51,7 +52,7 @@ impl FinalFlush {
             {
                 if clock::now() >= due {
                     due += LOG_EVERY;
-                    self.log_progress();
+                    self.log_progress(self.timeout.saturating_sub(clock::now() - began));
                 }
                 time::sleep(POLL_INTERVAL).await;
             }
@@ -85,7 +86,7 @@ impl FinalFlush {
         }
     }
 
-    fn log_progress(&self) {
+    fn log_progress(&self, time_left: Duration) {
         for report in self
             .cache
             .backlog_reports()
@@ -97,7 +98,8 @@ impl FinalFlush {
                 bucket = report.bucket,
                 objects = report.objects,
                 bytes = report.bytes,
-                timeout = ?self.timeout,
+                seconds_left = time_left.as_secs(),
+                failure = report.failure,
                 "flushing the backlog before stopping; a second signal gives it up"
             );
         }

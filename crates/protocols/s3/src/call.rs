@@ -92,7 +92,8 @@ impl Services {
         let message = match identity {
             _ if identity.may(access, name, self.buckets.is_public(name)) => return Ok(()),
             Identity::Anonymous => {
-                "Access denied: the request must be signed with a key from --s3-keys-file"
+                "Access denied: the request is not signed. Set the client's AWS_ACCESS_KEY_ID and \
+                 AWS_SECRET_ACCESS_KEY to a key from the cache's --s3-keys-file"
             }
             _ if access == Access::Read => "Access denied: the key may not read this bucket",
             _ => "Access denied: the key may not write to this bucket",

@@ -164,7 +164,7 @@ fn run(operation: Operation, call: Call, body: ByteStream) -> BoxFuture<'static,
         ListBuckets | CreateBucket | GetCached | Evict => unreachable!("these need no bucket"),
         DeleteBucket => bucket::delete(call).boxed(),
         HeadBucket | GetBucketLocation | GetBucketVersioning => {
-            async move { Ok(bucket::describe(operation)) }.boxed()
+            async move { Ok(bucket::describe(operation, &call.bucket)) }.boxed()
         }
         ListObjects | ListObjectsV2 | ListObjectVersions => list::objects(call, operation).boxed(),
         GetObject | HeadObject => get::object(call).boxed(),

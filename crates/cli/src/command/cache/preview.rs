@@ -128,11 +128,11 @@ impl Preview {
             });
         }
         text += &replacement_times(&in_memory, on_disks.as_ref());
-        if let Some(ByteSize(bytes)) = self.disks
-            && bytes < 1 << 20
-        {
-            text +=
-                &format!("warning:    --disks is only {bytes} bytes: add a unit, as in 500GB\n");
+        let disks = self.disks.map_or(0, |size| size.0);
+        for (flag, bytes) in [("--disks", disks), ("--host-memory", self.host_memory.0)] {
+            if let Some(warning) = human::missing_unit(flag, bytes) {
+                text += &format!("warning:    {warning}\n");
+            }
         }
         if on_host > self.host_memory.0 {
             text += "warning:    the nodes do not fit on these hosts: use more or larger ones\n";
@@ -184,5 +184,7 @@ mod tests {
         assert!(preview.text().unwrap().contains("do not fit"));
         preview.disks = Some(ByteSize(500));
         assert!(preview.text().unwrap().contains("only 500 bytes"));
+        preview.host_memory = ByteSize(512);
+        assert!(preview.text().unwrap().contains("only 512 bytes"));
     }
 }

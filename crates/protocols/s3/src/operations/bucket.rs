@@ -3,11 +3,11 @@
 use http::{StatusCode, header};
 use infinicache_engine::{Condition, Expiry, WriteOptions};
 use infinicache_http::Response;
-use infinicache_wire::{Attributes, listing::ListRequest};
+use infinicache_wire::{Attributes, listing::ListRequest, write_back::WRITES_TO_ORIGIN_HEADER};
 
 use crate::{
     auth::identity::Identity,
-    buckets::marker,
+    buckets::{Bucket, WriteMode, marker},
     call::{Call, Services},
     error::{Result, S3Error},
     keys::Access,
@@ -32,7 +32,7 @@ const MAX_CONFIGURATION_BYTES: u64 = 16 << 10;
 const MAX_BUCKETS: usize = 10_000;
 
 /// Answers HeadBucket, GetBucketLocation or GetBucketVersioning.
-pub(crate) fn describe(operation: Operation) -> Response {
+pub(crate) fn describe(operation: Operation, bucket: &Bucket) -> Response {
     match operation {
         // Empty documents mean the default region, and that versioning has never been enabled.
         Operation::GetBucketLocation => response::document(Xml::new("LocationConstraint")),
@@ -40,6 +40,8 @@ pub(crate) fn describe(operation: Operation) -> Response {
         _ => {
             let mut response = response::empty(StatusCode::OK);
             response::set(&mut response, "x-amz-bucket-region", REGION);
+            let writes_to_origin = (bucket.mode != WriteMode::CacheOnly).to_string();
+            response::set(&mut response, WRITES_TO_ORIGIN_HEADER, &writes_to_origin);
             response
         }
     }
