@@ -12,7 +12,7 @@ body:
     id: doctor
     attributes:
       label: Output of `infinicache doctor`
-      description: On a single machine, paste the output of `infinicache pool` instead.
+      description: If you can, also attach the file from `infinicache doctor --archive report.tar.gz`.
   - type: input
     id: version
     attributes:

@@ -72,3 +72,15 @@ def test_each_failure_names_its_fix(full: Full) -> None:
     assert "infinicache up" in doctor(full, status=1, INFINICACHE_SERVERS=closed_port())["cache"]
     assert "not the mirror" in doctor(full, "--mirror-url", full.hub.url, status=1)["mirror"]
     assert "Kubernetes" in command("doctor", "models/tiny", "--caches", status=2, **full.variables("{redis}"))
+
+
+def test_failing_pin_and_small_cache_are_found() -> None:
+    with ports.start(["scratch"], "--nodes 3 --data 2 --parity 1 --memory 4MiB --preload-pinned hf://acme/absent") as full:
+        until(lambda: "retrying" in command("pin", "ls", **full.variables("{redis}")))
+        found = doctor(full, status=1)
+        assert found[f"pin hf://acme/absent of cache {full.redis}"].startswith("bad")
+        size = f"size of cache {full.redis}"
+        assert size not in found
+        full.hub.add("acme/large", {"model.safetensors": random.Random(0).randbytes(40 * MIB)})
+        command("get", "hf://acme/large/model.safetensors", "-o", "/dev/null", **full.variables("{redis}"))
+        until(lambda: size in doctor(full, status=1))

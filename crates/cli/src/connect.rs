@@ -356,6 +356,16 @@ impl Servers {
         self.db.or_else(of_address).unwrap_or(0)
     }
 
+    /// Returns the Redis ports among the addresses that are on this machine's loopback interface.
+    pub fn local_ports(&self) -> Vec<u16> {
+        let port = |server: &Server| {
+            let (host, port) = server.address()?.as_str().rsplit_once(':')?;
+            let is_local = ["127.0.0.1", "localhost", "[::1]"].contains(&host);
+            port.parse().ok().filter(|_| is_local)
+        };
+        self.servers().iter().filter_map(port).collect()
+    }
+
     /// Returns the given or the default addresses, with `--db` applied.
     fn servers(&self) -> Vec<Server> {
         let servers = match &self.given[..] {

@@ -6,7 +6,7 @@
 use std::{
     env,
     fs::{self, DirBuilder, File},
-    io::{self, BufRead, BufReader, Seek, SeekFrom, Write},
+    io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write},
     os::unix::fs::{DirBuilderExt, MetadataExt},
     path::PathBuf,
     process::Stdio,
@@ -187,6 +187,24 @@ impl Detached {
             file.write_all(STOPPING.as_bytes())?;
         }
         Ok(pid)
+    }
+
+    /// Returns the whole lines among the last `bytes` of the log, which stays after the cache has stopped.
+    ///
+    /// # Errors
+    ///
+    /// If there is no log.
+    pub fn end_of_log(&self, bytes: u64) -> Result<String> {
+        let mut log = File::open(&self.log).context("only `up --detach` keeps a log")?;
+        let start = log.metadata()?.len().saturating_sub(bytes);
+        log.seek(SeekFrom::Start(start))?;
+        let mut log = BufReader::new(log.take(bytes));
+        if start > 0 {
+            log.skip_until(b'\n')?;
+        }
+        let mut text = Vec::new();
+        log.read_to_end(&mut text)?;
+        Ok(String::from_utf8_lossy(&text).into_owned())
     }
 
     /// Copies the whole log to standard error.

@@ -3,20 +3,27 @@
 //!
 //! [`as_client`] uses a cache as its clients do:
 //!
-//! - `client`: checks the ports, the nodes and the origins;
+//! - `client`: checks the ports, the nodes and the origins; `content`: pins, losses, disks and room;
 //! - `reading`: finds a name's files, and reads them several times; `sample`: one timed pass;
 //! - `usage`: measures the CPUs and the network; `limit`: concludes what limits the speed.
 //!
 //! With the feature `kubernetes`, `examine` collects `Facts` from the Kubernetes API. Each object may exist, be
 //! missing, or be hidden from the caller. The checks are pure functions from facts to findings. `merge_findings`
 //! combines identical findings about several subjects. Caches that the operator manages are checked by `caches`, which
-//! relies on the status that the operator reports. `volumes` checks the CSI plug-in.
+//! relies on the status that the operator reports. `volumes` checks the CSI plug-in, and `admin_port` reads the
+//! proxies' pages.
+//!
+//! An [`Archive`] has the findings and the state behind them, for a bug report.
 
+#[cfg(feature = "kubernetes")]
+mod admin_port;
+mod archive;
 #[cfg(feature = "kubernetes")]
 mod caches;
 #[cfg(feature = "kubernetes")]
 mod checks;
 mod client;
+mod content;
 #[cfg(feature = "kubernetes")]
 mod examine;
 #[cfg(feature = "kubernetes")]
@@ -35,6 +42,7 @@ mod volumes;
 #[cfg(feature = "kubernetes")]
 mod wake;
 
+pub use archive::Archive;
 pub use client::as_client;
 pub use finding::{Finding, Level};
 #[cfg(feature = "kubernetes")]

@@ -12,8 +12,8 @@ use hyper::{Request, Response, StatusCode, body::Incoming, client::conn::http1, 
 use hyper_util::rt::TokioIo;
 use tokio::{net::TcpStream, time};
 
-/// The maximum size in bytes of a response body that [`get`] reads.
-const MAX_RESPONSE_BYTES: usize = 1 << 20;
+/// The maximum size in bytes of a response body that [`get`] reads. The metrics of 1,000 nodes take 2 MiB.
+const MAX_RESPONSE_BYTES: usize = 16 << 20;
 
 /// The error of a failed HTTP request.
 #[derive(Debug, thiserror::Error)]

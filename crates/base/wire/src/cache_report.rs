@@ -239,6 +239,26 @@ pub struct OriginReport {
     pub stale_reads: u64,
 }
 
+impl OriginReport {
+    /// Returns the totals with the reads of the mirrors among `collections`, which the leader counts apart.
+    #[must_use]
+    pub fn with_mirrors(mut self, collections: &[CollectionReport]) -> Self {
+        for mirror in collections.iter().filter(|it| it.is_mirror()) {
+            self.hits += mirror.hits;
+            self.misses += mirror.misses;
+            self.hit_bytes += mirror.hit_bytes;
+            self.miss_bytes += mirror.miss_bytes;
+            self.fetched_bytes += mirror.fetched_bytes;
+        }
+        self
+    }
+
+    /// Returns the bytes that clients have requested.
+    pub fn read_bytes(&self) -> u64 {
+        self.hit_bytes + self.miss_bytes
+    }
+}
+
 /// The usage of one bucket or mirror. Counters start at zero when a leader takes over.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

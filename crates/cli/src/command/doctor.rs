@@ -2,7 +2,7 @@
 
 mod cluster;
 
-use std::{env, fmt::Write};
+use std::{env, fmt::Write, path::PathBuf};
 
 use anyhow::{Result, bail, ensure};
 use clap::{ArgMatches, Args, Command, FromArgMatches, parser::ValueSource};
@@ -10,7 +10,7 @@ use clap::{ArgMatches, Args, Command, FromArgMatches, parser::ValueSource};
 use self::cluster::Cluster;
 use crate::{
     connect::{self, Servers},
-    doctor::{self, Finding, Level},
+    doctor::{self, Archive, Finding, Level},
     exit::{self, ExitReason},
     key::Key,
     name,
@@ -20,6 +20,7 @@ const EXAMPLES: &str = "  \
   infinicache doctor
   infinicache doctor hf://openai-community/gpt2
   infinicache doctor models/llama --server http://cache:9000
+  infinicache doctor --archive report.tar.gz
   infinicache doctor --json | jq '.[] | select(.level == \"bad\")'
   infinicache doctor --namespace cache --context production
 
@@ -45,6 +46,22 @@ pub struct Doctor {
     #[arg(long)]
     json: bool,
 
+    /// Also write a .tar.gz for a bug report: versions, settings, status, metrics and recent logs
+    ///
+    /// It has no credentials and no content, but it has the names of buckets, models and hosts.
+    #[arg(long, value_name = "FILE")]
+    archive: Option<PathBuf>,
+
+    /// Admin port of a cache outside Kubernetes, whose metrics go into the archive
+    #[arg(
+        long,
+        default_value_t = 6380,
+        value_name = "PORT",
+        requires = "archive",
+        hide_short_help = true
+    )]
+    admin_port: u16,
+
     #[command(flatten)]
     servers: Servers,
 
@@ -60,11 +77,24 @@ struct Typed {
 
 impl Doctor {
     pub fn run(self) -> Result<()> {
-        let findings = self.findings()?;
+        let is_stdout = self.archive.as_deref().is_some_and(|path| path == "-");
+        let text_of_refusal =
+            "--archive: expected a file, because the findings go to standard output";
+        ensure!(!is_stdout, ExitReason::Invalid(text_of_refusal.into()));
+        let mut archive = self.archive.as_ref().map(|_| Archive::of_this_command());
+        let findings = self.findings(archive.as_mut())?;
         if self.json {
             exit::print(&format!("{}\n", serde_json::to_string_pretty(&findings)?))?;
         } else {
             exit::print(&text(&findings))?;
+        }
+        if let Some((mut archive, path)) = archive.zip(self.archive) {
+            archive.add("findings.txt", anyhow::Ok(text(&findings)));
+            archive.write(&path)?;
+            exit::notice(format_args!(
+                "wrote {}; it names your buckets, models and hosts, so look through it before you share it",
+                path.display()
+            ));
         }
         match count(&findings, Level::Bad) {
             0 => Ok(()),
@@ -73,13 +103,17 @@ impl Doctor {
         }
     }
 
-    fn findings(&self) -> Result<Vec<Finding>> {
+    /// Runs the checks, and adds the state of what they have checked to `archive`.
+    fn findings(&self, mut archive: Option<&mut Archive>) -> Result<Vec<Finding>> {
         if self.target.is_some() || self.typed.server {
             let text =
                 "NAME and --server check a cache as its client: leave out the flags for Kubernetes";
             ensure!(!self.typed.cluster, ExitReason::Invalid(text.into()));
         // JSON has one finding per node, for programs.
-        } else if let Some(findings) = self.cluster.findings(self.typed.cluster, !self.json)? {
+        } else if let Some(findings) =
+            self.cluster
+                .findings(self.typed.cluster, !self.json, archive.as_deref_mut())?
+        {
             if !self.typed.cluster && env::var_os("INFINICACHE_SERVERS").is_some() {
                 exit::notice(
                     "checked the cluster; to check INFINICACHE_SERVERS, give NAME or --server",
@@ -88,7 +122,13 @@ impl Doctor {
             return Ok(findings);
         }
         let name = self.target.as_ref().map(name::parse).transpose()?;
-        connect::run_unconnected(async || doctor::as_client(&self.servers, name.as_ref()).await)
+        connect::run_unconnected(async || {
+            let findings = doctor::as_client(&self.servers, name.as_ref()).await?;
+            if let Some(archive) = archive {
+                archive.add_caches(&self.servers, self.admin_port).await;
+            }
+            Ok(findings)
+        })
     }
 }
 

@@ -14,6 +14,7 @@ use infinicache_operator::{
         hosts::SURVIVES_HOST,
         losses::{DATA_LOST, LOSSES_SEEN},
         origins::ORIGINS_REACHABLE,
+        pins::PINS_CACHED,
         preloaded::PRELOADED,
         write_back::{WRITE_BACK, WRITES_GO_THROUGH},
     },
@@ -27,7 +28,7 @@ use super::{
     checks::unseen::unseen,
     examine::with_timeout,
     facts::{Condition, Fetched, condition, text_at},
-    finding::{Finding, ORIGIN_ADVICE, or_good},
+    finding::{Finding, ORIGIN_ADVICE, PIN_ADVICE, or_good},
     volumes::VolumeFacts,
 };
 use crate::human;
@@ -238,6 +239,9 @@ fn cache(cache: &DynamicObject) -> Vec<Finding> {
     }
     if let Some(why) = if_false(ORIGINS_REACHABLE) {
         findings.push(Finding::bad(&subject, why, ORIGIN_ADVICE));
+    }
+    if let Some(why) = if_false(PINS_CACHED) {
+        findings.push(Finding::bad(&subject, why, PIN_ADVICE));
     }
     for aspect in [SURVIVES_HOST, PRELOADED] {
         if let Some(why) = if_false(aspect) {

@@ -11,14 +11,16 @@ pub(super) mod unseen;
 mod write_back;
 
 use self::unseen::Checked;
-use super::{caches, facts::Facts, finding::Finding};
+use super::{caches, content::Content, facts::Facts, finding::Finding};
 
 /// Runs all checks. The findings are in the order in which they should be fixed.
 pub fn check(facts: &Facts) -> Vec<Finding> {
+    let content = |report| Content::from_report(report).findings("the cache");
     let checks: [Checked; _] = [
         Ok(facts.caches.iter().flat_map(caches::write_back).collect()),
         Ok(write_back::backlogs(facts)),
         Ok(origins::failures(facts)),
+        Ok(Vec::from_iter(facts.report.iter().flat_map(content))),
         platform::kubernetes(&facts.kubernetes),
         platform::serving(&facts.serving),
         platform::ingress(

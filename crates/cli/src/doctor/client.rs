@@ -9,6 +9,7 @@ use infinicache_remote::ProxySet;
 use infinicache_wire::control::{NodeState, NodeStatus, PoolStatus};
 
 use super::{
+    content::Content,
     finding::{Finding, Level},
     reading::{self, Subject},
 };
@@ -45,7 +46,7 @@ pub async fn as_client(servers: &Servers, name: Option<&Name>) -> Result<Vec<Fin
     };
     let client = servers.buckets_with(options.failover_wait(RETRY_WAIT))?;
 
-    let (mut findings, mut origins) = match servers.proxies().await {
+    let (mut findings, origins) = match servers.proxies().await {
         Ok(proxies) => (pools(&proxies).await, failing_origins(&proxies).await),
         Err(error) => {
             // A client of buckets and models does not need the Redis port.
@@ -62,10 +63,10 @@ pub async fn as_client(servers: &Servers, name: Option<&Name>) -> Result<Vec<Fin
     };
     if let Some(subject) = subject {
         // The read decides whether this name works.
-        for origin in &mut origins {
-            origin.level = Level::Doubtful;
-        }
         findings.extend(origins);
+        for finding in &mut findings {
+            finding.level = finding.level.min(Level::Doubtful);
+        }
         findings.extend(reading::check(&client, &subject).await);
         return Ok(findings);
     }
@@ -90,7 +91,12 @@ async fn pools(proxies: &ProxySet) -> Vec<Finding> {
             Err(error) => Finding::bad(&subject, format!("{error}"), ADDRESS_ADVICE),
         }
     };
-    proxies.pools().await.into_iter().map(finding).collect()
+    let mut findings = Vec::from_iter(proxies.pools().await.into_iter().map(finding));
+    for leader in proxies.all() {
+        let subject = format!("cache {}", leader.address());
+        findings.extend(Content::ask(leader).await.findings(&subject));
+    }
+    findings
 }
 
 fn nodes(subject: &str, pool: &PoolStatus) -> Finding {

@@ -3,10 +3,7 @@
 use std::{collections::BTreeMap, future::Future, time::Duration};
 
 use futures_util::future::join_all;
-use hyper::Request;
-use infinicache_manifests::proxy::ADMIN_PORT;
 use infinicache_operator::Cache;
-use infinicache_wire::cache_report::{CacheReport, ClosedReason};
 use kube::{
     Api, Client, Error, ResourceExt,
     api::{ApiResource, DynamicObject, ListParams, PostParams},
@@ -16,6 +13,7 @@ use serde_json::json;
 use tokio::time;
 
 use super::{
+    admin_port::leader_report,
     facts::{Facts, FetchError, Fetched, WakeOutcome, text_at},
     wake::try_wake,
 };
@@ -38,7 +36,7 @@ const SETTINGS: [&str; 4] = [
 ];
 
 /// The label selector for the pods of the nodes and the proxy.
-const PODS: &str = "app.kubernetes.io/part-of=infinicache";
+pub(super) const PODS: &str = "app.kubernetes.io/part-of=infinicache";
 
 /// The field selector for warning events about pods.
 const WARNINGS: &str = "type=Warning,involvedObject.kind=Pod";
@@ -105,7 +103,10 @@ pub async fn examine(client: &Client, place: &ExamineOptions) -> Facts {
             .await,
         node_service: fetcher.get("", "Service", ours, &node_service).await,
         configuration: fetcher.get("", "ConfigMap", ours, &place.name).await,
-        report: fetcher.leader_report(&pods).await,
+        report: match &pods {
+            Ok(pods) => leader_report(client, ours, pods).await,
+            Err(error) => Err(error.clone()),
+        },
         caches,
         pods,
         events: fetcher.list("", "Event", ours, &warnings).await,
@@ -156,37 +157,6 @@ impl Fetcher<'_> {
     async fn caches(&self) -> Fetched<Vec<DynamicObject>> {
         let api = Api::all_with(self.client.clone(), &ApiResource::erase::<Cache>(&()));
         Ok(with_timeout(api.list(&ListParams::default())).await?.items)
-    }
-
-    /// Returns the report of the leader among `pods`.
-    async fn leader_report(&self, pods: &Fetched<Vec<DynamicObject>>) -> Fetched<CacheReport> {
-        let is_proxy = |pod: &&DynamicObject| {
-            let component = pod.labels().get("app.kubernetes.io/component");
-            component.is_some_and(|name| name == "proxy")
-                && text_at(pod, "/status/phase").as_deref() == Some("Running")
-        };
-        let proxies = pods.as_ref().map_err(Clone::clone)?.iter().filter(is_proxy);
-        let mut failure = FetchError::Missing;
-        for report in join_all(proxies.map(|pod| self.report(pod))).await {
-            match report {
-                Ok(report) if matches!(report.closed, None | Some(ClosedReason::NoNode)) => {
-                    return Ok(report);
-                }
-                Ok(_) => {}
-                Err(error) => failure = error,
-            }
-        }
-        Err(failure)
-    }
-
-    /// Fetches a proxy's report through the API server, which also works from outside the cluster.
-    async fn report(&self, pod: &DynamicObject) -> Fetched<CacheReport> {
-        let namespace = &self.place.namespace;
-        let name = pod.name_any();
-        let path = format!("/api/v1/namespaces/{namespace}/pods/{name}:{ADMIN_PORT}/proxy/report");
-        let request = Request::get(path).body(Vec::new());
-        let request = request.map_err(|error| FetchError::Failed(error.to_string()))?;
-        with_timeout(self.client.request(request)).await
     }
 
     async fn version(&self) -> Fetched<String> {

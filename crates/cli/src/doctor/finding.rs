@@ -5,6 +5,9 @@ use serde::Serialize;
 pub(super) const ORIGIN_ADVICE: &str =
     "check that the origin exists, and the cache's URL, endpoint and credentials for it";
 
+pub(super) const PIN_ADVICE: &str =
+    "`infinicache pin ls` shows each pin's error; remove its cause, or the pin";
+
 /// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]

@@ -2,6 +2,7 @@
 #![cfg(target_os = "linux")]
 
 mod access;
+mod archive;
 mod databases;
 mod directories;
 mod help;

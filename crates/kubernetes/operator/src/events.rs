@@ -17,6 +17,7 @@ use crate::{
         links::{LINKS_ENCRYPTED, SWITCHING},
         losses::{DATA_LOST, OBJECTS_LOST, RESTARTED_EMPTY},
         origins::ORIGINS_REACHABLE,
+        pins::PINS_CACHED,
         preloaded::{PRELOAD_FAILED, PRELOADED},
         ready::WAKING,
         write_back::{UNFLUSHED_LOST, WRITE_BACK},
@@ -108,7 +109,7 @@ fn is_warning(condition: &Condition) -> bool {
     match &*condition.type_ {
         "Ready" => condition.status != "True" && condition.reason != WAKING,
         "Stalled" | "Degraded" | "Full" => condition.status == "True",
-        ORIGINS_REACHABLE | STORE_REACHABLE | SURVIVES_HOST | WRITE_BACK => {
+        ORIGINS_REACHABLE | PINS_CACHED | STORE_REACHABLE | SURVIVES_HOST | WRITE_BACK => {
             condition.status == "False"
         }
         LOCAL_READS => condition.reason == KUBERNETES_TOO_OLD,

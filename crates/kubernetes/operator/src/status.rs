@@ -6,6 +6,7 @@
 //! - [`hosts`], [`fronts`], [`preloaded`]: `SurvivesHostFailure`, `LocalReads` and `Preloaded`;
 //! - [`write_back`], [`links`]: `WriteBack` and `LinksEncrypted`;
 //! - [`origins`]: the `OriginsReachable` condition; [`preemption`]: `NodesPreempted`; [`drains`]: `DrainsHeld`;
+//! - [`pins`]: the `PinsCached` condition;
 //! - [`losses`]: loss totals and the `DataLost` condition;
 //! - [`freshness`]: the timestamp of the status;
 //! - [`figures`]: frequently changing statistics;
@@ -22,6 +23,7 @@ pub mod hosts;
 pub mod links;
 pub mod losses;
 pub mod origins;
+pub mod pins;
 pub mod preemption;
 pub mod preloaded;
 pub mod ready;
@@ -60,6 +62,7 @@ impl View<'_> {
                 fronts::local_reads(self),
                 preloaded::preloaded(self),
                 origins::origins_reachable(self),
+                pins::pins_cached(self),
                 preemption::nodes_preempted(self),
                 drains::drains_held(self),
                 write_back::write_back(self),

@@ -61,6 +61,8 @@ pub struct Usage {
     pub hot_cache: HotCacheStats,
     /// The policies in effect.
     pub policies: Vec<KeyPolicy>,
+    /// Names of the nodes whose disk has had an error recently.
+    pub failing_disks: Vec<String>,
 }
 
 impl Cache {
@@ -183,6 +185,7 @@ impl Cache {
             collections,
             hot_cache: self.objects.settings().hot_cache.stats(),
             policies: self.features.policies.all(),
+            failing_disks: self.failing_disks(),
         }
     }
 

@@ -91,15 +91,11 @@ fn page(class: &str, state: &str, body: &str) -> Response {
 
 /// Returns the hit ratio: by bytes if there are origins, and otherwise by reads, because a missing key has no size.
 fn benefit(report: &CacheReport) -> String {
-    let mut origins = report.origins.unwrap_or_default();
-    let mut has_origins = report.origins.is_some();
-    for mirror in report.collections.iter().filter(|it| it.is_mirror()) {
-        has_origins = true;
-        origins.hit_bytes += mirror.hit_bytes;
-        origins.miss_bytes += mirror.miss_bytes;
-        origins.fetched_bytes += mirror.fetched_bytes;
-    }
-    let read = origins.hit_bytes + origins.miss_bytes;
+    let origins = report.origins.unwrap_or_default();
+    let origins = origins.with_mirrors(&report.collections);
+    let has_mirror = report.collections.iter().any(|it| it.is_mirror());
+    let has_origins = report.origins.is_some() || has_mirror;
+    let read = origins.read_bytes();
     let (totals, method) = if has_origins {
         let totals = cards(&[
             ("hit ratio", percent(origins.hit_bytes, read)),

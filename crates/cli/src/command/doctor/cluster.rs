@@ -3,7 +3,7 @@
 use anyhow::Result;
 use clap::Args;
 
-use crate::doctor::Finding;
+use crate::doctor::{Archive, Finding};
 
 /// The IDs of the flags.
 pub(super) const FLAGS: [&str; 6] = [
@@ -66,6 +66,7 @@ impl Cluster {
         &self,
         is_required: bool,
         _merges: bool,
+        _archive: Option<&mut Archive>,
     ) -> Result<Option<Vec<Finding>>> {
         anyhow::ensure!(
             !is_required,
@@ -79,7 +80,12 @@ impl Cluster {
 impl Cluster {
     /// Checks the cluster, and combines identical findings if `merges`. Returns `None` if no cluster is configured,
     /// unless one `is_required`.
-    pub(super) fn findings(&self, is_required: bool, merges: bool) -> Result<Option<Vec<Finding>>> {
+    pub(super) fn findings(
+        &self,
+        is_required: bool,
+        merges: bool,
+        archive: Option<&mut Archive>,
+    ) -> Result<Option<Vec<Finding>>> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
@@ -89,7 +95,16 @@ impl Cluster {
             Err(_) if !is_required && std::env::var_os("KUBECONFIG").is_none() => return Ok(None),
             config => config?,
         };
-        let findings = runtime.block_on(self.check(config, inside))?;
+        let findings = runtime.block_on(async {
+            let client = kube::Client::try_from(config).map_err(|error| {
+                anyhow::Error::new(error).context("invalid Kubernetes configuration")
+            })?;
+            let findings = self.check(&client, inside).await;
+            if let Some(archive) = archive {
+                archive.add_cluster(&client, &self.namespace).await;
+            }
+            anyhow::Ok(findings)
+        })?;
         Ok(Some(if merges {
             crate::doctor::merge_findings(findings)
         } else {
@@ -97,14 +112,11 @@ impl Cluster {
         }))
     }
 
-    async fn check(&self, config: kube::Config, inside: bool) -> Result<Vec<Finding>> {
-        use anyhow::Context;
-
+    async fn check(&self, client: &kube::Client, inside: bool) -> Vec<Finding> {
         use crate::doctor::{ExamineOptions, Level, check, check_caches, examine, examine_caches};
 
-        let client = kube::Client::try_from(config).context("invalid Kubernetes configuration")?;
         if self.caches {
-            return Ok(check_caches(&examine_caches(&client).await));
+            return check_caches(&examine_caches(client).await);
         }
         let place = ExamineOptions {
             namespace: self.namespace.clone(),
@@ -113,8 +125,8 @@ impl Cluster {
             inside,
             wakes: !self.no_wake,
         };
-        let facts = examine(&client, &place).await;
-        let caches = examine_caches(&client).await;
+        let facts = examine(client, &place).await;
+        let caches = examine_caches(client).await;
         let mut findings = Vec::new();
         // With neither installed, these checks say what is missing.
         if facts.proxy.is_ok() || !caches.is_installed() {
@@ -129,6 +141,6 @@ impl Cluster {
             });
             findings.extend(of_caches);
         }
-        Ok(findings)
+        findings
     }
 }

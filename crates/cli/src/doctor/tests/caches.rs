@@ -234,6 +234,7 @@ async fn data_loss_store_failure_and_staleness_are_bad() {
         ["DataLost", "True", "RestartedEmpty"],
         ["StoreReachable", "False", "StoreFails"],
         ["OriginsReachable", "False", "OriginFails"],
+        ["PinsCached", "False", "PinFails"],
         ["WriteBack", "False", "UnflushedLost"],
         ["WriteBack", "False", "UnflushedEndangered"],
         ["WriteBack", "False", "FlushFails"],

@@ -59,6 +59,23 @@ async fn condition_waits_for_every_entry_of_the_spec() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn failing_pin_of_a_client_has_a_condition() {
+    let world = World::new();
+    apply(&world, json!({})).await;
+    let failures = json!({ "hf://a/b": "no room" });
+    world.report("media", json!({ "pin_failures": failures }));
+    world.reconcile("media").await.unwrap();
+    assert_eq!(
+        world.condition("media", "PinsCached").unwrap(),
+        ["False", "PinFails", "pin hf://a/b: no room"]
+    );
+    assert_eq!(world.warnings(), ["PinFails"]);
+    world.report("media", json!({ "pin_failures": {} }));
+    world.reconcile("media").await.unwrap();
+    assert_eq!(world.condition("media", "PinsCached"), None);
+}
+
+#[tokio::test(start_paused = true)]
 async fn failing_origin_has_a_condition_without_any_entry() {
     let world = World::new();
     apply(&world, json!({})).await;

@@ -11,6 +11,7 @@ use std::{
 use infinicache_cache::{Cache, Closed};
 use infinicache_daemon::memory;
 use infinicache_host::clock;
+use infinicache_wire::cache_report::OriginReport;
 use tracing::debug;
 
 use super::{
@@ -156,6 +157,8 @@ impl RedisObserver {
             store: usage.store,
             parked: usage.parked,
             origins: usage.origins,
+            mirrors: OriginReport::default().with_mirrors(&usage.collections),
+            failing_disks: usage.failing_disks,
             hot_cache: usage.hot_cache,
             policies: usage.policies,
             origin_failures: self.cache.policies().origin_failures(),

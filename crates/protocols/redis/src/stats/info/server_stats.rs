@@ -52,6 +52,9 @@ pub(crate) struct ServerStats {
     /// Number of objects that are only in the backing store.
     pub(crate) parked: u64,
     pub(crate) origins: OriginReport,
+    pub(crate) mirrors: OriginReport,
+    /// Names of the nodes whose disk has had an error recently.
+    pub(crate) failing_disks: Vec<String>,
     /// The size and the counters of the hot cache.
     pub(crate) hot_cache: infinicache_engine::HotCacheStats,
     pub(crate) policies: Vec<KeyPolicy>,

@@ -209,8 +209,14 @@ pub(super) fn tiers(report: &InfoReport<'_>, lines: &mut Lines) {
         ("origin_errors", origins.errors),
         ("origin_revalidations", origins.revalidations),
         ("origin_stale_reads", origins.stale_reads),
+        ("mirror_hit_bytes", stats.mirrors.hit_bytes),
+        ("mirror_miss_bytes", stats.mirrors.miss_bytes),
+        ("mirror_fetched_bytes", stats.mirrors.fetched_bytes),
     ] {
         lines.put(name, count);
+    }
+    if !stats.failing_disks.is_empty() {
+        lines.put("failing_disks", stats.failing_disks.join(","));
     }
     for it in &stats.classes {
         lines.put(
