@@ -65,6 +65,16 @@ spec:
           annotations:
             summary: "The disk of {{ $labels.node }} is full or fails writes, so it takes no content"
             runbook: docs/guide/alerts.md#infinicachediskrefuseswrites
+        - alert: InfinicacheLoadsSlow
+          expr: >-
+            histogram_quantile(0.9, sum by (namespace, infinicache_io_cache, le) (rate(infinicache_proxy_s3_first_byte_seconds_bucket[5m]))) > 2
+            or histogram_quantile(0.9, sum by (namespace, infinicache_io_cache, le) (rate(infinicache_proxy_mirror_first_byte_seconds_bucket[5m]))) > 2
+            or max by (namespace, infinicache_io_cache) (rate(infinicache_node_disk_read_seconds_total[5m]) / rate(infinicache_node_disk_reads_total[5m])) > 0.25
+          for: 10m
+          labels: {severity: warning}
+          annotations:
+            summary: "Reads have waited long for their first byte, or for a disk, for 10 minutes"
+            runbook: docs/guide/alerts.md#infinicacheloadsslow
         - alert: InfinicacheViewChangePending
           expr: >-
             max by (namespace, infinicache_io_cache) (infinicache_proxy_view_change_pending) == 1

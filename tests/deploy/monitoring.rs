@@ -69,26 +69,30 @@ fn every_alert_has_a_runbook() {
     assert_eq!(alerts, explained);
 }
 
-/// Checks at which minutes `InfinicacheObjectsLost` fires, given one sample of `metric` per minute.
-fn check_loss_alert(metric: &str, values: &str, firing: &[(u32, bool)]) {
+/// Checks at which minutes the alert `name` fires. Each of the `series` has its metric, any labels, and one sample per
+/// minute.
+fn check_alert(name: &str, series: &[(&str, &str, &str)], firing: &[(u32, bool)]) {
     let groups = groups();
     let mut rules = groups[0]["rules"].as_array().unwrap().iter();
-    let rule = rules.find(|it| it["alert"] == "InfinicacheObjectsLost");
+    let rule = rules.find(|it| it["alert"] == name);
     let rule = rule.unwrap();
     let alert = json!({
-        "exp_labels": { "namespace": "shop", "severity": "critical" },
+        "exp_labels": { "namespace": "shop", "severity": rule["labels"]["severity"] },
         "exp_annotations": rule["annotations"],
     });
     let check = |&(minute, fires): &(u32, bool)| {
         let alerts = Vec::from_iter(fires.then_some(&alert));
         json!({ "eval_time": format!("{minute}m"), "alertname": rule["alert"], "exp_alerts": alerts })
     };
-    let series = format!("infinicache_proxy_{metric}{{namespace=\"shop\",pod=\"a\"}}");
+    let input = |(metric, labels, values): &(&str, &str, &str)| {
+        let series = format!("infinicache_{metric}{{namespace=\"shop\",pod=\"a\",{labels}}}");
+        json!({ "series": series, "values": values })
+    };
     let test = json!({
         "rule_files": ["rules.yaml"],
         "tests": [{
             "interval": "1m",
-            "input_series": [{ "series": series, "values": values }],
+            "input_series": series.iter().map(input).collect::<Vec<_>>(),
             "alert_rule_test": firing.iter().map(check).collect::<Vec<_>>(),
         }],
     });
@@ -99,7 +103,36 @@ fn check_loss_alert(metric: &str, values: &str, firing: &[(u32, bool)]) {
     fs::write(&file, test.to_string()).unwrap();
     let output = outside::run(Command::new("promtool").args(["test", "rules"]).arg(&file));
     let said = outside::output_text(&output);
-    assert!(output.status.success(), "{metric} {values}: {said}");
+    assert!(output.status.success(), "{series:?}: {said}");
+}
+
+fn check_loss_alert(metric: &str, values: &str, firing: &[(u32, bool)]) {
+    let metric = format!("proxy_{metric}");
+    check_alert("InfinicacheObjectsLost", &[(&metric, "", values)], firing);
+}
+
+#[test]
+fn slow_loads_fire_their_alert() {
+    const ALERT: &str = "InfinicacheLoadsSlow";
+    for (fast_reads, seconds_on_disk, fires) in
+        [("0+95x30", "0+1x30", false), ("0+50x30", "0+50x30", true)]
+    {
+        let firing = [(5, false), (20, fires)];
+        for port in ["s3", "mirror"] {
+            let metric = format!("proxy_{port}_first_byte_seconds_bucket");
+            let series = [
+                (&*metric, "le=\"1.024\"", fast_reads),
+                (&*metric, "le=\"8.192\"", "0+100x30"),
+                (&*metric, "le=\"+Inf\"", "0+100x30"),
+            ];
+            check_alert(ALERT, &series, &firing);
+        }
+        let disk = [
+            ("node_disk_read_seconds_total", "", seconds_on_disk),
+            ("node_disk_reads_total", "", "0+100x30"),
+        ];
+        check_alert(ALERT, &disk, &firing);
+    }
 }
 
 #[test]

@@ -32,7 +32,7 @@ use futures_util::{
     FutureExt,
     future::{Shared, WeakShared},
 };
-use infinicache_wire::{ChunkId, checksum, disk_report::SpaceReport};
+use infinicache_wire::{ChunkId, checksum, disk_report::SpaceReport, message::DiskTime};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
@@ -192,6 +192,16 @@ impl Disk {
             .await
             .expect("the semaphore is never closed");
         |bytes| Bytes::from_owner(ReadBuffer { bytes, _counted })
+    }
+
+    /// Returns the time that reads have taken.
+    pub(crate) fn read_time(&self) -> DiskTime {
+        self.read_threads.time()
+    }
+
+    /// Returns the time that writes have taken.
+    pub(crate) fn write_time(&self) -> DiskTime {
+        self.write_threads.time()
     }
 
     /// Runs `work` on a thread that may block. If the disk hangs, `work` may still run later.

@@ -8,7 +8,10 @@ use std::{
 use infinicache_daemon::{exposition, memory::resident_bytes};
 use infinicache_wire::message::NodeReport;
 use prometheus_client::{
-    metrics::{counter::Counter, gauge::ConstGauge},
+    metrics::{
+        counter::{ConstCounter, Counter},
+        gauge::ConstGauge,
+    },
     registry::{Registry, Unit},
 };
 
@@ -119,6 +122,13 @@ impl Counters {
             ),
         ] {
             registry.register(name, help, counter.clone());
+        }
+        for (name, time) in [("read", report.disk_reads), ("write", report.disk_writes)] {
+            let count = ConstCounter::new(time.operations);
+            registry.register(format!("disk_{name}s"), format!("Disk {name}s"), count);
+            let help = format!("Total duration of disk {name}s");
+            let seconds = ConstCounter::new(time.seconds());
+            registry.register_with_unit(format!("disk_{name}"), help, Unit::Seconds, seconds);
         }
         deprecated::METRICS.add_to(&exposition::text(&registry))
     }

@@ -333,6 +333,16 @@ impl Service {
             resident_bytes: self.resident.bytes(now),
             spare_bytes: spare::bytes(),
             disk,
+            disk_reads: self
+                .disk
+                .as_deref()
+                .map(Disk::read_time)
+                .unwrap_or_default(),
+            disk_writes: self
+                .disk
+                .as_deref()
+                .map(Disk::write_time)
+                .unwrap_or_default(),
             host_memory,
         }
     }

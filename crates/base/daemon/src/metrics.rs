@@ -47,6 +47,11 @@ pub fn seconds_histogram() -> Histogram {
     Histogram::new(exponential_buckets(0.000_1, 2.0, 18))
 }
 
+/// Returns a histogram for waits that may include an origin, from 1 ms to 9 minutes.
+pub fn wait_histogram() -> Histogram {
+    Histogram::new(exponential_buckets(0.001, 2.0, 20))
+}
+
 /// Registers fields of `$owner` in a `prometheus_client` registry.
 ///
 /// Each row is `field: "name", "help";`, or `field: "name" in Unit, "help";` to append a unit to

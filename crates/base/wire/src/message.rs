@@ -342,9 +342,36 @@ pub struct NodeReport {
     /// The state of the disk, if the node has one and has measured it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disk: Option<SpaceReport>,
+    /// The reads of its disk. Reported since 0.6.0.
+    #[serde(skip_serializing_if = "DiskTime::is_zero")]
+    pub disk_reads: DiskTime,
+    /// The writes of its disk. Reported since 0.6.0.
+    #[serde(skip_serializing_if = "DiskTime::is_zero")]
+    pub disk_writes: DiskTime,
     /// The state of its host's memory, if the node yields that to other programs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub host_memory: Option<SpaceReport>,
+}
+
+/// The operations of a disk in one direction, since the node started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DiskTime {
+    /// Number of operations that have ended.
+    pub operations: u64,
+    /// The sum of their durations, in microseconds.
+    pub micros: u64,
+}
+
+impl DiskTime {
+    /// Returns the sum of the durations, in seconds.
+    pub fn seconds(&self) -> f64 {
+        self.micros as f64 / 1e6
+    }
+
+    fn is_zero(&self) -> bool {
+        self.operations == 0
+    }
 }
 
 impl NodeReport {

@@ -44,7 +44,7 @@ async fn archive_has_the_state_but_no_secret_or_content() {
         command.output().await.unwrap()
     };
     let up = run(&format!(
-        "up --detach --log debug --nodes 3 --data 2 --parity 1 --port {port} --admin-port {admin} \
+        "up --detach --log debug,infinicache_access=trace --nodes 3 --data 2 --parity 1 --port {port} --admin-port {admin} \
          --s3-port {s3} --bucket scratch --password-file password --s3-keys-file keys --policy-file policies"
     ))
     .await;
@@ -78,6 +78,7 @@ async fn archive_has_the_state_but_no_secret_or_content() {
         ("cache-0/pool.json", "parity"),
         ("cache-0/report.json", "scratch"),
         (&log, "DEBUG"),
+        (&log, "path=\"/scratch/a\" status=200"),
     ] {
         assert!(
             files.get(name).is_some_and(|it| it.contains(text)),

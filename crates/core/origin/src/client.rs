@@ -183,6 +183,7 @@ impl<S: Sync> Client<S> {
                 .as_ref()
                 .map(|it| it.as_ref().map(|it| it.status()));
             self.metrics.record_request(result_label(status));
+            self.metrics.record_latency(clock::now() - began);
             self.record_health(status, began);
             let error = match response {
                 None => {

@@ -1,11 +1,13 @@
 //! Counters of origin traffic.
 
+use std::time::Duration;
+
 use infinicache_daemon::{
-    metrics::{ByReason, ByResult, counters_by_reason, counters_by_result},
+    metrics::{ByReason, ByResult, counters_by_reason, counters_by_result, wait_histogram},
     register_metrics,
 };
 use prometheus_client::{
-    metrics::{counter::Counter, family::Family},
+    metrics::{counter::Counter, family::Family, histogram::Histogram},
     registry::Registry,
 };
 
@@ -20,6 +22,7 @@ pub struct OriginMetrics {
     requests: Family<ByResult, Counter>,
     errors: Family<ByReason, Counter>,
     read: Counter,
+    latency: Histogram,
 }
 
 impl Default for OriginMetrics {
@@ -28,6 +31,7 @@ impl Default for OriginMetrics {
             requests: counters_by_result(&RESULTS),
             errors: counters_by_reason(&REASONS),
             read: Counter::default(),
+            latency: wait_histogram(),
         }
     }
 }
@@ -39,12 +43,18 @@ impl OriginMetrics {
             requests: "origin_requests", "Requests to origins";
             errors: "origin_errors", "Operations on origins that failed after any retries";
             read: "origin_read" in Bytes, "Bytes read from origins";
+            latency: "origin_latency" in Seconds, "Time from a request to an origin until its response begins or it fails";
         }
     }
 
     /// Counts a request whose result is `ok`, `absent` or `error`.
     pub(crate) fn record_request(&self, result: &'static str) {
         self.requests.get_or_create(&ByResult { result }).inc();
+    }
+
+    /// Records how long a request has waited for its response or its failure.
+    pub(crate) fn record_latency(&self, latency: Duration) {
+        self.latency.observe(latency.as_secs_f64());
     }
 
     /// Counts received bytes.

@@ -38,9 +38,7 @@ pub(crate) fn parse_error_reply(text: &str) -> Error {
         UPSTREAM => Error::Unreachable(rest.into()),
         "INDOUBT" => Error::TimedOut(rest.to_owned().into()),
         "NOWRITE" => Error::NoWrite,
-        "NOAUTH" => Error::Refused(Refusal::Unauthorized(
-            format!("{text} {NO_PASSWORD}").into(),
-        )),
+        "NOAUTH" => Error::Refused(Refusal::Unauthorized(format!("{text} {NO_PASSWORD}"))),
         "WRONGPASS" | "NOPERM" => Error::Refused(Refusal::Unauthorized(text.into())),
         "ERR" => released::parse(rest),
         front::REDIRECT if let Ok(leader) = rest.trim().parse() => {

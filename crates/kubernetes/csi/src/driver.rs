@@ -50,6 +50,7 @@ pub(crate) struct VolumeSlot {
 }
 
 struct Preparation {
+    started: Instant,
     volume: Arc<VolumeRequest>,
     progress: Arc<FillProgress>,
     task: AbortOnDropHandle<Result<Prepared, Failure>>,
@@ -83,7 +84,6 @@ impl Driver {
         volume: VolumeRequest,
         timeout: Duration,
     ) -> Result<(), Failure> {
-        let started = Instant::now();
         let volume = Arc::new(volume);
         let mut slot = self.lock(&volume.target)?;
         let record = slot.published.as_ref().map(|(record, _)| record);
@@ -108,6 +108,8 @@ impl Driver {
             let state = preparation.progress.describe(&volume.selection.source);
             return Err(Failure::Pending(format!("still {state}")));
         };
+        // The kubelet repeats its call while a large model is fetched.
+        let started = preparation.started;
         slot.preparation = None;
         let prepared = joined.map_err(|error| Failure::Host(error.to_string()))??;
         let driver = self.clone();
@@ -130,6 +132,7 @@ impl Driver {
             }
         });
         Preparation {
+            started: Instant::now(),
             volume,
             progress,
             task: AbortOnDropHandle::new(task),
@@ -160,6 +163,9 @@ impl Driver {
         let mounted = self.volumes.mount(&volume.target);
         mounted.map_err(Failure::cannot("mount with overlayfs"))?;
         self.metrics.mounts.inc();
+        self.metrics
+            .mount_time
+            .observe(started.elapsed().as_secs_f64());
         info!(
             event = "mounted",
             namespace = volume.pod.namespace,

@@ -2,20 +2,20 @@
 
 use infinicache_daemon::{
     exposition,
-    metrics::{ByReason, counters_by_reason},
+    metrics::{ByReason, counters_by_reason, wait_histogram},
     process_metrics, register_metrics,
 };
 use prometheus_client::{
-    metrics::{counter::Counter, family::Family, gauge::Gauge},
+    metrics::{counter::Counter, family::Family, gauge::Gauge, histogram::Histogram},
     registry::Registry,
 };
 
 use crate::{failure::Failure, ledger::Totals};
 
 /// The metrics of a plug-in.
-#[derive(Default)]
 pub(crate) struct PluginMetrics {
     pub(crate) mounts: Counter,
+    pub(crate) mount_time: Histogram,
     failures: Family<ByReason, Counter>,
     pub(crate) fetched: Counter,
     pub(crate) evicted: Counter,
@@ -29,7 +29,14 @@ impl PluginMetrics {
     pub(crate) fn new() -> Self {
         Self {
             failures: counters_by_reason(&Failure::REASONS),
-            ..Self::default()
+            mounts: Counter::default(),
+            mount_time: wait_histogram(),
+            fetched: Counter::default(),
+            evicted: Counter::default(),
+            indirect_fills: Counter::default(),
+            in_use: Gauge::default(),
+            unused: Gauge::default(),
+            limit: Gauge::default(),
         }
     }
 
@@ -47,6 +54,7 @@ impl PluginMetrics {
         let mut registry = Registry::with_prefix("infinicache_csi");
         register_metrics!(registry, self;
             mounts: "mounts", "Volumes that were mounted";
+            mount_time: "mount" in Seconds, "Time from the first call for a volume until it was mounted";
             failures: "failures", "Calls for a volume that failed";
             fetched: "fetched" in Bytes, "Files that were fetched from caches";
             evicted: "evicted" in Bytes, "Unused files that were deleted to make room";

@@ -10,6 +10,7 @@ use std::{
 };
 
 use infinicache_host::clock;
+use infinicache_wire::message::DiskTime;
 use parking_lot::Mutex;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
@@ -34,12 +35,15 @@ pub(super) struct Threads {
     permits: Arc<Semaphore>,
     /// When an operation last started or ended.
     progress: Arc<Mutex<Instant>>,
+    time: Arc<Mutex<DiskTime>>,
 }
 
 /// The right to block one thread. Drop it when the system call has returned.
 pub(super) struct Thread {
     _permit: OwnedSemaphorePermit,
     progress: Arc<Mutex<Instant>>,
+    began: Instant,
+    time: Arc<Mutex<DiskTime>>,
 }
 
 impl Threads {
@@ -47,7 +51,13 @@ impl Threads {
         Self {
             permits: Arc::new(Semaphore::new(THREADS)),
             progress: Arc::new(Mutex::new(clock::now())),
+            time: Arc::default(),
         }
+    }
+
+    /// Returns how long the operations have held their threads. That leaves out their wait for one.
+    pub(super) fn time(&self) -> DiskTime {
+        *self.time.lock()
     }
 
     pub(super) async fn take(&self) -> Thread {
@@ -61,8 +71,11 @@ impl Threads {
     }
 
     fn start(&self, permit: OwnedSemaphorePermit) -> Thread {
-        *self.progress.lock() = clock::now();
+        let began = clock::now();
+        *self.progress.lock() = began;
         Thread {
+            began,
+            time: self.time.clone(),
             _permit: permit,
             progress: self.progress.clone(),
         }
@@ -99,6 +112,28 @@ impl Threads {
 
 impl Drop for Thread {
     fn drop(&mut self) {
-        *self.progress.lock() = clock::now();
+        let now = clock::now();
+        *self.progress.lock() = now;
+        let mut time = self.time.lock();
+        time.operations += 1;
+        time.micros += (now - self.began).as_micros() as u64;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::sleep;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn operation_counts_when_it_ends() {
+        let threads = Threads::new();
+        let thread = threads.take().await;
+        sleep(Duration::from_millis(3)).await;
+        assert_eq!(threads.time(), DiskTime::default());
+        drop(thread);
+        let time = threads.time();
+        assert!(time.operations == 1 && time.micros >= 3000, "{time:?}");
     }
 }

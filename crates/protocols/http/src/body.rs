@@ -21,7 +21,7 @@ use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
 use prometheus_client::metrics::counter::Counter;
 use tokio::time;
 
-use crate::metrics::ActiveRequest;
+use crate::active_request::ActiveRequest;
 
 /// A stream of bytes that may fail.
 pub type ByteStream = BoxStream<'static, io::Result<Bytes>>;
@@ -113,7 +113,7 @@ impl HttpBody for Body {
                 piece
             }
         };
-        if let (Some(piece), Some(request)) = (&piece, &self.request) {
+        if let (Some(piece), Some(request)) = (&piece, &mut self.request) {
             request.record_sent(piece.len());
         }
         Poll::Ready(piece.map(|piece| Ok(Frame::data(piece))))

@@ -16,9 +16,10 @@
 //! - `direct_upload`: a write whose client sends the bytes to the nodes;
 //! - `located`: a read whose client gets the bytes from the nodes;
 //! - `object`: reads a value, also across a failover;
-//! - `metrics`: counts connections, requests and bytes.
+//! - `metrics`: counts connections, requests and bytes; `active_request`: times a request, and logs it.
 #![forbid(unsafe_code)]
 
+mod active_request;
 mod announcement;
 mod body;
 mod conditions;

@@ -1,10 +1,17 @@
 //! The counters of one HTTP server.
 
+use std::sync::Arc;
+
 use http::{Method, StatusCode};
-use infinicache_daemon::register_metrics;
+use infinicache_daemon::{metrics::wait_histogram, register_metrics};
 use prometheus_client::{
     encoding::EncodeLabelSet,
-    metrics::{counter::Counter, family::Family, gauge::Gauge},
+    metrics::{
+        counter::Counter,
+        family::Family,
+        gauge::Gauge,
+        histogram::{Histogram, exponential_buckets},
+    },
     registry::Registry,
 };
 
@@ -27,12 +34,30 @@ pub struct BatchStatuses {
 #[derive(Clone, Debug, Default)]
 pub struct HttpMetrics {
     requests: Family<ByOutcome, Counter>,
-    started: Counter,
-    active: Gauge,
-    sent: Counter,
+    pub(crate) started: Counter,
+    pub(crate) active: Gauge,
+    pub(crate) sent: Counter,
+    pub(crate) reads: Arc<ReadHistograms>,
     pub(crate) received: Counter,
     pub(crate) connections: Gauge,
     pub(crate) rejected: Counter,
+}
+
+/// The timing of successful reads of objects and files.
+#[derive(Debug)]
+pub(crate) struct ReadHistograms {
+    pub(crate) first_byte: Histogram,
+    pub(crate) rate: Histogram,
+}
+
+impl Default for ReadHistograms {
+    fn default() -> Self {
+        Self {
+            first_byte: wait_histogram(),
+            // From 1 MB/s to 16 GB/s.
+            rate: Histogram::new(exponential_buckets(1e6, 2.0, 15)),
+        }
+    }
 }
 
 impl HttpMetrics {
@@ -46,20 +71,15 @@ impl HttpMetrics {
             connections: "connections", "Open HTTP connections";
             rejected: "rejected_connections", "Connections rejected because of the limit";
         }
+        register_metrics! { registry, self.reads;
+            first_byte: "first_byte" in Seconds, "Time from a request for content to its first byte, or to its location on the nodes";
+            rate: "read_rate_bytes_per_second", "Rate of each response with at least 1 MiB of content, from its request to its end";
+        }
     }
 
     /// Returns the number of requests that have started, and whether any is in progress.
     pub fn activity(&self) -> (u64, bool) {
         (self.started.get(), self.active.get() > 0)
-    }
-
-    pub(crate) fn begin(&self) -> ActiveRequest {
-        self.started.inc();
-        self.active.inc();
-        ActiveRequest {
-            active: self.active.clone(),
-            sent: self.sent.clone(),
-        }
     }
 
     pub(crate) fn record(&self, method: &Method, status: StatusCode) {
@@ -70,23 +90,5 @@ impl HttpMetrics {
             status: status.as_u16(),
         };
         self.requests.get_or_create(&labels).inc();
-    }
-}
-
-/// A request that counts as in progress until this is dropped.
-pub(crate) struct ActiveRequest {
-    active: Gauge,
-    sent: Counter,
-}
-
-impl ActiveRequest {
-    pub(crate) fn record_sent(&self, bytes: usize) {
-        self.sent.inc_by(bytes as u64);
-    }
-}
-
-impl Drop for ActiveRequest {
-    fn drop(&mut self) {
-        self.active.dec();
     }
 }

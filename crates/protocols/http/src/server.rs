@@ -3,6 +3,7 @@
 use std::{
     convert::Infallible,
     io,
+    net::SocketAddr,
     pin::pin,
     sync::{
         Arc,
@@ -23,6 +24,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::{debug, warn};
 
 use crate::{
+    active_request::ActiveRequest,
     announcement::Announcement,
     body::{self, Body, ByteStream},
     heartbeat::Heartbeat,
@@ -159,7 +161,7 @@ impl Server {
             };
             task::spawn(connections.track_future(async move {
                 server.metrics.connections.inc();
-                let serving = server.connection(stream, tls.as_deref(), port);
+                let serving = server.connection(stream, tls.as_deref(), port, peer);
                 let result = abandon.run_until_cancelled(serving).await;
                 debug!(%peer, ?result, "HTTP connection closed");
                 server.metrics.connections.dec();
@@ -173,6 +175,7 @@ impl Server {
         stream: Stream,
         tls: Option<&TlsServer>,
         port: Option<u16>,
+        peer: SocketAddr,
     ) -> io::Result<()> {
         let stop = self.stop.child_token();
         let opening = Transport::new(stream, tls, self.options.stall_timeout);
@@ -189,7 +192,8 @@ impl Server {
             let was_used = AtomicBool::new(true);
             let service = service_fn(|request| {
                 was_used.store(true, Relaxed);
-                self.clone().respond(request, is_tls, port, &is_interim_due)
+                self.clone()
+                    .respond(request, is_tls, port, peer, &is_interim_due)
             });
             let unwanted = stop.run_until_cancelled(self.until_slot_is_needed(&was_used));
             let mut builder = http1::Builder::new();
@@ -229,6 +233,7 @@ impl Server {
         request: http::Request<Incoming>,
         is_tls: bool,
         port: Option<u16>,
+        peer: SocketAddr,
         is_interim_due: &AtomicBool,
     ) -> Result<Response, Infallible> {
         use http::uri::Scheme;
@@ -236,7 +241,8 @@ impl Server {
         if is_probe(&request) {
             return Ok(Response::new(Body::default()));
         }
-        let (active, method) = (self.metrics.begin(), request.method().clone());
+        let mut active = ActiveRequest::begin(&self.metrics, &request, peer);
+        let method = request.method().clone();
         let (timeout, received) = (self.options.stall_timeout, self.metrics.received.clone());
         let expects = request.headers().contains_key(EXPECT);
         let was_invited = expects.then(Arc::<AtomicBool>::default);
@@ -272,6 +278,7 @@ impl Server {
                 self.metrics.record(&batch.method, *status);
             }
         }
+        active.record_response(&response);
         response.body_mut().count_as(active);
         Ok(response)
     }

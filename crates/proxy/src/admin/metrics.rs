@@ -9,7 +9,7 @@ use infinicache_daemon::{
     process_metrics,
 };
 use infinicache_pool::{Member, Nodes};
-use infinicache_wire::control::NodeState;
+use infinicache_wire::{control::NodeState, message::NodeReport};
 use prometheus_client::registry::Registry;
 
 use super::state::Admin;
@@ -44,6 +44,14 @@ const NODE_METRICS: [Row<Member, u64>; 16] = [
     ("infinicache_node_full_total", "Units rejected for lack of space", |it| it.report().full),
     ("infinicache_node_received_bytes_total", "Bytes received", |it| it.report().bytes_in),
     ("infinicache_node_sent_bytes_total", "Bytes sent", |it| it.report().bytes_out),
+];
+
+#[rustfmt::skip]
+const DISK_METRICS: [Row<NodeReport, f64>; 4] = [
+    ("infinicache_node_disk_reads_total", "Disk reads", |report| report.disk_reads.operations as f64),
+    ("infinicache_node_disk_read_seconds_total", "Total duration of disk reads", |report| report.disk_reads.seconds()),
+    ("infinicache_node_disk_writes_total", "Disk writes", |report| report.disk_writes.operations as f64),
+    ("infinicache_node_disk_write_seconds_total", "Total duration of disk writes", |report| report.disk_writes.seconds()),
 ];
 
 /// Returns all metrics, followed by their deprecated aliases.
@@ -84,16 +92,23 @@ fn write_nodes(text: &mut String, nodes: &Nodes) {
     write_family(text, "infinicache_proxy_nodes", "Nodes by state", counts);
 
     let members = nodes.members().all();
+    let labels = |member: &Member| {
+        let (node, instance) = (nodes.list().name(member.node), member.instance);
+        // `instance` is the deprecated name: Prometheus uses it for the scrape target.
+        format!(
+            "{{node=\"{node}\",node_instance=\"{instance}\",instance=\"{instance}\",class=\"{}\"}}",
+            member.class
+        )
+    };
     for (name, help, value) in NODE_METRICS {
-        let samples = members.iter().map(|member| {
-            let (node, instance) = (nodes.list().name(member.node), member.instance);
-            // `instance` is the deprecated name: Prometheus uses it for the scrape target.
-            let labels = format!(
-                "{{node=\"{node}\",node_instance=\"{instance}\",instance=\"{instance}\",class=\"{}\"}}",
-                member.class
-            );
-            (labels, value(member))
-        });
+        let samples = members.iter().map(|member| (labels(member), value(member)));
+        write_family(text, name, help, samples);
+    }
+    for (name, help, value) in DISK_METRICS {
+        let on_disk = members
+            .iter()
+            .filter(|member| member.report().disk.is_some());
+        let samples = on_disk.map(|member| (labels(member), value(&member.report())));
         write_family(text, name, help, samples);
     }
 }

@@ -89,7 +89,7 @@ pub(super) fn object(value: &mut Value) {
             ("value", Value::String(text)) => *text = variable(&name, text).to_owned(),
             ("args", Value::Array(words)) if is_our_container => arguments(words),
             ("args" | "command", Value::Array(_)) | ("volumeAttributes", _) => {
-                *field = REDACTED.into()
+                *field = REDACTED.into();
             }
             // `kubectl apply` keeps a copy of the whole object in one of them.
             ("annotations", Value::Object(annotations)) => annotations.retain(|name, _| {
