@@ -14,7 +14,7 @@ const MAX_PINS: usize = 10;
 /// How many times its capacity a cache must have fetched before its misses count. Filling it once proves nothing.
 const TURNOVERS: u64 = 2;
 
-/// What a leader knows about its content. The counts start when it takes over.
+/// The state of a cache's content. The counts restart with each leader.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Content {
     /// The name and the error of each pin that is incomplete.
