@@ -31,6 +31,8 @@ mod facts;
 mod finding;
 mod limit;
 mod reading;
+#[cfg(feature = "kubernetes")]
+mod request;
 mod sample;
 #[cfg(feature = "kubernetes")]
 mod summary;

@@ -9,7 +9,7 @@ use infinicache_node::config::ample_memory_for_disk;
 use infinicache_policy::kept;
 use infinicache_wire::NodeClass;
 
-use super::expand_home;
+use super::home::expand_home;
 use crate::launcher::Launcher;
 
 /// The nodes of one class: `CLASS=NxSIZE` in memory, or `CLASS=NxSIZE:DIRECTORY` on disk.

@@ -7,8 +7,8 @@ use infinicache_wire::cache_report::{CacheReport, ClosedReason};
 use kube::{Client, ResourceExt, api::DynamicObject};
 
 use super::{
-    examine::with_timeout,
     facts::{FetchError, Fetched, text_at},
+    request::with_timeout,
 };
 
 /// Returns the label that says which of our programs `pod` runs.

@@ -26,9 +26,9 @@ use kube::{
 
 use super::{
     checks::unseen::unseen,
-    examine::with_timeout,
     facts::{Condition, Fetched, condition, text_at},
     finding::{Finding, ORIGIN_ADVICE, PIN_ADVICE, or_good},
+    request::with_timeout,
     volumes::VolumeFacts,
 };
 use crate::human;

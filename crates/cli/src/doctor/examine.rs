@@ -1,25 +1,22 @@
 //! Collects the facts from the Kubernetes API.
 
-use std::{collections::BTreeMap, future::Future, time::Duration};
+use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use infinicache_operator::Cache;
 use kube::{
-    Api, Client, Error, ResourceExt,
+    Api, Client, ResourceExt,
     api::{ApiResource, DynamicObject, ListParams, PostParams},
     core::GroupVersionKind,
 };
 use serde_json::json;
-use tokio::time;
 
 use super::{
     admin_port::leader_report,
     facts::{Facts, FetchError, Fetched, WakeOutcome, text_at},
+    request::with_timeout,
     wake::try_wake,
 };
-
-/// The timeout for each API request.
-const DEADLINE: Duration = Duration::from_secs(10);
 
 /// The maximum number of objects per list request.
 const LIST_LIMIT: u32 = 1000;
@@ -236,19 +233,4 @@ async fn wakes(
         (node, seen)
     };
     join_all(nodes.map(wake)).await.into_iter().collect()
-}
-
-pub(super) async fn with_timeout<T>(call: impl Future<Output = Result<T, Error>>) -> Fetched<T> {
-    match time::timeout(DEADLINE, call).await {
-        Ok(Ok(seen)) => Ok(seen),
-        Ok(Err(Error::Api(status))) => Err(match status.code {
-            404 => FetchError::Missing,
-            401 | 403 => FetchError::Forbidden,
-            code => FetchError::Failed(format!("{code} {}", status.message)),
-        }),
-        Ok(Err(error)) => Err(FetchError::Failed(error.to_string())),
-        Err(_) => Err(FetchError::Failed(format!(
-            "no response within {DEADLINE:?}"
-        ))),
-    }
 }

@@ -11,9 +11,9 @@ use kube::{
 
 use super::{
     checks::unseen::unseen,
-    examine::with_timeout,
     facts::{Condition, FetchError, Fetched, condition, text_at},
     finding::Finding,
+    request::with_timeout,
 };
 
 const SUBJECT: &str = "volume plug-in";

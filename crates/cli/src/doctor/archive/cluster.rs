@@ -13,8 +13,9 @@ use kube::{
 use super::{Archive, LOG_BYTES};
 use crate::doctor::{
     admin_port::{self, component, is_running_proxy},
-    examine::{PODS, with_timeout},
+    examine::PODS,
     facts::{FetchError, Fetched},
+    request::with_timeout,
 };
 
 /// The most pods whose logs are collected. A cache on 128 hosts has several hundred nodes and fronts, which log alike.
