@@ -203,10 +203,10 @@ def test_model_without_its_scheme_gets_a_hint(cache: Cache, key_id: str, tmp_pat
             load(name, client=client)
         with pytest.raises((OSError, ValueError), match=f"write hf://{name}"):
             fetch_directory(name, tmp_path / "model", client=client)
-    for path in "./model", "/models/tiny":
+    for path in "./model", "/models/tiny", "~/model":
         with pytest.raises((OSError, ValueError), match="not a local path"):
             load(path, client=client)
-        with pytest.raises((OSError, ValueError), match="not a local path"):
+        with pytest.raises((OSError, ValueError), match="or hf://OWNER/NAME$"):
             fetch_directory(path, tmp_path / "model", client=client)
     with pytest.raises(ValueError, match="write hf://"):
         load("https://hub.invalid/acme/tiny", client=client)

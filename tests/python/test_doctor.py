@@ -77,7 +77,7 @@ def test_each_failure_names_its_fix(full: Full) -> None:
 def test_failing_pin_and_small_cache_are_found() -> None:
     flags = "--nodes 3 --data 2 --parity 1 --memory 4MiB --preload-pinned hf://acme/absent"
     with ports.start(["scratch"], flags) as full:
-        until(lambda: "retrying" in command("pin", "ls", **full.variables("{redis}")))
+        until(lambda: "needs credentials" in command("pin", "ls", **full.variables("{redis}")))
         found = doctor(full, status=1)
         assert found[f"pin hf://acme/absent of cache {full.redis}"].startswith("bad")
         size = f"size of cache {full.redis}"

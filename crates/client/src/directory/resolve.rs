@@ -360,10 +360,6 @@ impl Source {
 /// Adds a hint to the error of listing `prefix`, if that may be a hub's model without its scheme.
 fn suggest_hub(prefix: &str, error: Error) -> Error {
     let name = prefix.trim_end_matches('/');
-    if name.starts_with(['.', '/', '~']) {
-        let text = format!("{error}; expected BUCKET/PREFIX or hf://OWNER/NAME, not a local path");
-        return Error::new(error.kind(), text);
-    }
     let is_likely = match error.kind() {
         ErrorKind::NotFound => true,
         // A key without the grant is not told that the bucket is missing, and a mere mirror has no S3 port.
