@@ -184,7 +184,7 @@ class Commands(WithBuckets):
             self.check(f"ls {prefix}", r"3  ckpt/\w+/file")
             self.check(f"warm {prefix}", "warmed 1 object")
             self.check(f"get {prefix}file", "^new$")
-            self.check(f"del {prefix}file", (5, "password"))
+            self.check(f"del {prefix}file", (2, "it has an origin"))
             self.check(f"del --origin {prefix}file", "^$")
         self.check("ls hf://acme/tiny", LISTED)
 
