@@ -105,6 +105,8 @@ class History:
         # The fetched bytes of the files that the user has deleted: ever, and since the last `get`.
         self.deleted: Files = {}
         self.just_deleted: Files = {}
+        # The source of each file that the user has deleted.
+        self.deleted_from: dict[str, str] = {}
         # The sources that have not changed since they were last fetched.
         self.unchanged: set[str] = set()
         # The user's files that were found to equal a source's. They may stay when it loses them.
@@ -306,6 +308,7 @@ class History:
             (self.folder / name).unlink()
             if name in self.fetched or name in self.edited:
                 self.deleted[name] = self.just_deleted[name] = self.originals.get(name, disk[name])
+                self.deleted_from[name] = (self.fetched | self.edited)[name]
             for known in self.own, self.fetched, self.edited, self.originals:
                 known.pop(name, None)
         elif not clashes(name, disk):
@@ -314,6 +317,10 @@ class History:
             if name in self.fetched:
                 self.edited[name] = self.fetched.pop(name)
                 self.originals[name] = disk[name]
+            elif name in self.just_deleted:
+                # No call has seen the deletion, so this cannot be told from an edit.
+                self.edited[name] = self.deleted_from[name]
+                self.originals[name] = self.just_deleted.pop(name)
         self.adopted.discard(name)
 
     def edit_weights(self, name: str, data: bytes) -> bytes:
