@@ -98,6 +98,7 @@ impl FinalFlush {
                 bucket = report.bucket,
                 objects = report.objects,
                 bytes = report.bytes,
+                timeout = ?self.timeout,
                 seconds_left = time_left.as_secs(),
                 failure = report.failure,
                 "flushing the backlog before stopping; a second signal gives it up"
