@@ -280,10 +280,15 @@ async fn small_values_take_only_a_share_of_the_disks_chunks() {
         let pairs = Vec::from_iter(batch.iter().map(|key| (key, "value")));
         let () = redis.mset(&pairs).await.unwrap();
     }
-    until("a small value has found no room", async || {
-        (it.metric("demotion_failures").await > 0).then_some(())
-    })
-    .await;
+    // On a busy machine, all these moves take longer than one wait.
+    let is_full = async || it.metric("demotion_failures").await > 0;
+    while !is_full().await {
+        let before = chunks_and_limit().await.0;
+        until("a small value moves, or finds no room", async || {
+            (chunks_and_limit().await.0 > before || is_full().await).then_some(())
+        })
+        .await;
+    }
     let small_chunks = chunks_and_limit().await.0 - model_chunks;
     // Moves that run at the same time do not see each other.
     let expected = share * 9 / 10..share * 11 / 10;
