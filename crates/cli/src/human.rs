@@ -11,8 +11,14 @@ pub fn bytes(bytes: u64) -> String {
 
 /// Returns a warning if the size that `flag` sets is so small that its unit must have been forgotten.
 pub fn missing_unit(flag: &str, bytes: u64) -> Option<String> {
-    // Larger numbers are sizes in bytes, as a program would write them. 0 turns a feature off.
-    (1..4096)
+    // Larger numbers are sizes in bytes, as a program would write them.
+    missing_unit_below(4096, flag, bytes)
+}
+
+/// Like [`missing_unit`], for a flag that makes no sense below `min_bytes`.
+pub fn missing_unit_below(min_bytes: u64, flag: &str, bytes: u64) -> Option<String> {
+    // 0 turns a feature off.
+    (1..min_bytes)
         .contains(&bytes)
         .then(|| format!("{flag} is only {bytes} bytes: add a unit, as in {bytes}GB"))
 }

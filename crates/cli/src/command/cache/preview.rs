@@ -130,7 +130,7 @@ impl Preview {
         text += &replacement_times(&in_memory, on_disks.as_ref());
         let disks = self.disks.map_or(0, |size| size.0);
         for (flag, bytes) in [("--disks", disks), ("--host-memory", self.host_memory.0)] {
-            if let Some(warning) = human::missing_unit(flag, bytes) {
+            if let Some(warning) = human::missing_unit_below(1 << 20, flag, bytes) {
                 text += &format!("warning:    {warning}\n");
             }
         }
