@@ -40,7 +40,7 @@ def _suggest_hub(client: Client, path: str, error: Exception) -> None:
         if path.partition("/")[0] in client.buckets():
             return
     if path.startswith((".", "/", "~")):
-        hint = f"; expected BUCKET/PREFIX or {HUB_SCHEME}OWNER/NAME, not a local path"
+        hint = f"; name a bucket's prefix or {HUB_SCHEME}OWNER/NAME, not a local path"
     else:
         hint = f"; for a model of a hub, write {HUB_SCHEME}{path}"
     if isinstance(error, OSError):
