@@ -2004,7 +2004,9 @@ spec:
                     type: integer
                 type: object
               hitRatio:
-                description: Fraction of reads that found a value
+                description: >-
+                  Fraction of the bytes of origins and mirrors that came from the cache; without
+                  those, of reads that found a value
                 type: string
               hostLossesSurvivable:
                 description: Number of simultaneous host failures that the cache tolerates without data loss

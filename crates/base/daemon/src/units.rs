@@ -12,7 +12,8 @@ mod size;
 pub use date::{format_date, parse_date};
 pub use duration::{MAX_DURATION, format_duration, parse_duration};
 pub use error::ParseUnitError;
-pub use size::{AmbiguousSize, ByteSize, format_size};
+pub use infinicache_host::size::format_size;
+pub use size::{AmbiguousSize, ByteSize};
 
 #[cfg(test)]
 mod tests;

@@ -18,6 +18,7 @@ pub mod runtime_access;
 pub mod shared_task;
 #[cfg(feature = "simulation")]
 pub mod simulation;
+pub mod size;
 mod sync;
 pub mod task;
 pub mod text;

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     LinkEncryption, Secret, control::NodeStatus, drain_report::DrainReport,
-    write_back::BacklogReport,
+    read_sources::SourceBytes, write_back::BacklogReport,
 };
 
 /// Annotation on each memory node: the number of nodes that the operator may create.
@@ -48,6 +48,8 @@ pub struct CacheReport {
     /// The configured buckets and mirrors.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub collections: Vec<CollectionReport>,
+    /// The bytes that clients have read of buckets, mirrors and origins since the leader took over.
+    pub read_bytes: SourceBytes,
     /// The backlogs of write-back buckets. They are unknown while the cache is closed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub write_back: Vec<BacklogReport>,
@@ -225,9 +227,9 @@ pub struct OriginReport {
     pub hits: u64,
     /// Reads that needed bytes from an origin.
     pub misses: u64,
-    /// Requested bytes that were cached.
+    /// Bytes that clients have read from the cache.
     pub hit_bytes: u64,
-    /// Requested bytes that were not.
+    /// Bytes that they have read from an origin.
     pub miss_bytes: u64,
     /// Bytes received from origins.
     pub fetched_bytes: u64,
@@ -253,7 +255,7 @@ impl OriginReport {
         self
     }
 
-    /// Returns the bytes that clients have requested.
+    /// Returns the bytes that clients have read.
     pub fn read_bytes(&self) -> u64 {
         self.hit_bytes + self.miss_bytes
     }
@@ -275,9 +277,9 @@ pub struct CollectionReport {
     pub hits: u64,
     /// Other reads.
     pub misses: u64,
-    /// Requested bytes that were cached.
+    /// Bytes that clients have read from the cache.
     pub hit_bytes: u64,
-    /// Requested bytes that were not.
+    /// Bytes that they have read from its origin.
     pub miss_bytes: u64,
     /// Bytes received from its origin.
     pub fetched_bytes: u64,
@@ -365,6 +367,22 @@ pub struct SlowCommandReport {
 }
 
 impl CacheReport {
+    /// Returns the totals of all origins and mirrors, or `None` if the cache has neither.
+    pub fn upstream_totals(&self) -> Option<OriginReport> {
+        let has_mirror = self.collections.iter().any(CollectionReport::is_mirror);
+        let origins = self.origins.or(has_mirror.then(OriginReport::default))?;
+        Some(origins.with_mirrors(&self.collections))
+    }
+
+    /// Returns the part and the whole of the hit ratio. They are bytes if there are origins or mirrors, and otherwise
+    /// reads, because a missing key has no size.
+    pub fn hit_ratio(&self) -> (u64, u64) {
+        match self.upstream_totals() {
+            Some(totals) => (totals.hit_bytes, totals.read_bytes()),
+            None => (self.hits, self.hits + self.misses),
+        }
+    }
+
     /// Returns whether the proxy uses `secret`.
     pub fn uses(&self, secret: &str) -> bool {
         Secret::new(secret.as_bytes()).is_ok_and(|secret| secret.fingerprint() == self.key)

@@ -15,7 +15,7 @@
 //! IC.TICKET key size                              -> nil           deprecated
 //! IC.COMPOSE key sources [option ...]             -> ComposeReply  see the module `compose`
 //! IC.ABORT write                                  -> OK
-//! IC.LOCATE key [DIRECT] [PEEK] [RANGE start end [DB number]] [LEASE holder]
+//! IC.LOCATE key [DIRECT] [PEEK] [RANGE start end [DB number] [REPORT]] [LEASE holder]
 //!                                                 -> Located, or nil
 //! IC.PAGE key request, IC.FETCH key request       -> PageReply     see the module `pages`
 //! IC.LEASE renewal                                -> Renewed       see the module `key_lease`
@@ -180,9 +180,12 @@ pub struct Located {
     /// True if the value is not on any node, but in the backing store or at its origin.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub parked: bool,
-    /// True if the value is the cached copy of an origin's object. Release 0.2 does not report it.
+    /// True if the value is the cached copy of an origin's object, or a page of it. Release 0.2 does not report it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_origin: bool,
+    /// True if no wanted byte of an origin's object was missing, so that relayed ones come from the backing store.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_cached: bool,
     /// Set if the value is not one object on the nodes, and must be read [by pages](crate::pages).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub record: Option<Box<Record>>,
@@ -201,6 +204,13 @@ pub struct Located {
     /// Direct routes to the members, if requested.
     #[serde(rename = "ways", default, skip_serializing_if = "Vec::is_empty")]
     pub routes: Vec<Route>,
+}
+
+impl Located {
+    /// Returns the version of what the cache has from an origin, whose counter is the time at which it came.
+    pub fn fetched(&self) -> Option<Version> {
+        self.has_origin.then_some(self.version)
+    }
 }
 
 /// The locations of consecutive extents of a value.

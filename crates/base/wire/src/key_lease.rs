@@ -34,7 +34,7 @@ pub const SESSION_TIME: Duration = Duration::from_millis(500);
 /// How long the leader holds a renewal back if it has nothing to revoke.
 pub const RENEWAL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The maximum length of [`Renewal::reads`].
+/// The maximum number of entries for reads in a [`Renewal`].
 pub const MAX_REPORTS: usize = 8192;
 
 /// The argument of `IC.LEASE`.
@@ -48,6 +48,9 @@ pub struct Renewal {
     pub acknowledged: u64,
     /// The reads since the last renewal, for eviction and statistics.
     pub reads: Vec<LeasedReads>,
+    /// More reads, whose bytes the holder [reports](crate::read_sources) as it delivers them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub reported_reads: Vec<LeasedReads>,
     /// True if the holder has dropped all leases, and never uses this session again.
     pub is_last: bool,
 }

@@ -35,6 +35,7 @@
 //! - [`front`]: the protocol between a front and the leader;
 //! - [`key_lease`]: how a front reads without asking the leader;
 //! - [`s3_direct`]: how an S3 client exchanges bytes with the nodes; [`s3_batch`]: many objects in one request;
+//! - [`read_sources`]: where the bytes of reads came from;
 //! - [`ports`]: how a client finds the other ports of a server;
 //! - [`class`]: node classes;
 //! - [`LinkEncryption`]: whether links are encrypted;
@@ -75,6 +76,7 @@ pub mod pages;
 pub mod pins;
 pub mod ports;
 pub mod protocol;
+pub mod read_sources;
 pub mod s3_batch;
 pub mod s3_direct;
 pub mod secret;

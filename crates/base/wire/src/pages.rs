@@ -245,6 +245,8 @@ pub struct Wanted {
     pub offsets: Offsets,
     /// See [`FindPage::database`].
     pub database: Option<u8>,
+    /// True if the caller reports the bytes of a [long](crate::s3_direct::is_long_read) read itself.
+    pub reports: bool,
 }
 
 /// A question about one page: the argument of `IC.PAGE`.
@@ -294,18 +296,21 @@ pub enum FetchRequest {
     },
     /// Ends a lease.
     End(u64),
-    /// Adds a finished request to an origin to the leader's statistics.
+    /// Adds the sender's fetches and reads of an object to the leader's statistics.
     Report {
-        /// The number of bytes received.
+        /// The number of bytes received from the origin.
         bytes: u64,
-        /// True if the request failed.
+        /// True if a request to the origin has failed.
         failed: bool,
         /// The key's database, or `None` for the one that the connection has selected.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         database: Option<u8>,
-        /// A read of a declared object to count as well: its length, and whether it was cached.
+        /// A read of a declared object by a mirror before 0.6.0: its length, and whether it was cached.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         read: Option<(u64, bool)>,
+        /// The reads that the sender has served to its clients.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        delivered: Option<crate::read_sources::Delivered>,
     },
     /// Returns the record of an object that never changes and whose readers supply its pages, and
     /// creates it if necessary.

@@ -30,7 +30,7 @@ use std::io;
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::{control::Opened, json};
+use crate::{control::Opened, json, pages::PAGE_BYTES};
 
 /// The query parameter that asks for a direct transfer. Its value is the size of a write, or 1.
 pub const PARAMETER: &str = "ic-direct";
@@ -99,6 +99,11 @@ pub enum WriteReply {
         /// S3's error document.
         document: String,
     },
+}
+
+/// Returns whether a gateway [reports](crate::read_sources) a read of `length` bytes of an object of `size` bytes.
+pub fn is_long_read(size: u64, length: u64) -> bool {
+    size > PAGE_BYTES && length > MAX_INLINE_BYTES
 }
 
 /// Returns the reply to [`PORT_COMMAND`]. Like a redirection it is an error, which is the only kind

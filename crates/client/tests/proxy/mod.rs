@@ -372,6 +372,7 @@ fn located(found: &FakeFound) -> Located {
         record: None,
         extents: None,
         has_origin: false,
+        is_cached: false,
         attributes: None,
         level: 0,
         write: found.write,

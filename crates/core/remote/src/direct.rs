@@ -10,6 +10,7 @@
 //! the members. A request that fails on the relay therefore waits for the direct connection.
 
 pub(crate) mod node_links;
+pub(crate) mod reply_times;
 
 use std::{
     fmt,

@@ -13,6 +13,7 @@ use infinicache_wire::{
     control::{ControlCommand, Located},
     key_lease::{Renewal, Renewed},
     listing::ListPage,
+    s3_direct::is_long_read,
 };
 use parking_lot::Mutex;
 use tracing::debug;
@@ -21,7 +22,8 @@ use crate::{
     error_reply::document,
     known_extents::MAX_EXTENTS,
     leader_client::{LeaderClient, holder::Holder, located_value::LocatedValue},
-    lease_table::{LeaseScope, LeasedKey},
+    lease_table::{LeaseScope, LeasedKey, LeasedRead},
+    lookup::LookupOptions,
 };
 
 /// How long a session continues after its process was last busy.
@@ -52,7 +54,8 @@ const LOCATION_BYTES: usize = 768;
 const ROUTE_BYTES: usize = 160;
 
 impl LeaderClient {
-    /// Like [`Self::look_up_location`], but asks the leader only if no lease covers `range`.
+    /// Like [`Self::look_up_location`], but asks the leader only if no lease covers `range`. If this client
+    /// [reports reads](Self::reports_reads), the caller must report the bytes of a long one.
     ///
     /// # Errors
     ///
@@ -67,11 +70,14 @@ impl LeaderClient {
         }
         let now = clock::boottime();
         let name = self.leased_key(key);
+        let reports = self.reports_reads();
         self.lease_listed(key);
         let leased = self.read_leased(Some(&name), now, |found| {
             let end = range.end.min(found.located().size);
             let range = range.start.min(end)..end;
-            found.covers(&range).then(|| (range, found.clone()))
+            let is_reported = reports && is_long_read(found.located().size, end - range.start);
+            let read = LeasedRead { range, is_reported };
+            found.covers(&read.range).then(|| (read, found.clone()))
         });
         if let Some(found) = &leased {
             self.locate_ahead(key, found, range);
@@ -82,7 +88,8 @@ impl LeaderClient {
             .map(Mutex::lock)
             .filter(|it| it.table.wants_grant(&name))
             .map(|it| it.id);
-        let found = Box::pin(self.look_up_one(key, range, holder)).await?;
+        let found =
+            Box::pin(self.look_up_one(key, range, LookupOptions { holder, reports })).await?;
         // Beside a long read from the nodes, a lookup costs too little to delay an eviction for.
         if let Some(found) = &found
             && holder.is_some()
@@ -209,7 +216,11 @@ impl LeaderClient {
                 let hit = hot_cache.get(found.write(), &geometry, start..start + length as u64)?;
                 Some(hit.hold(memory.split(length)))
             };
-            Some((0..size, stripes.map(read).collect::<Option<_>>()?))
+            let whole = LeasedRead {
+                range: 0..size,
+                is_reported: false,
+            };
+            Some((whole, stripes.map(read).collect::<Option<_>>()?))
         })
     }
 
@@ -237,7 +248,7 @@ impl LeaderClient {
         &self,
         key: Option<&LeasedKey>,
         now: Instant,
-        read: impl FnOnce(&LocatedValue) -> Option<(Range<u64>, R)>,
+        read: impl FnOnce(&LocatedValue) -> Option<(LeasedRead, R)>,
     ) -> Option<R> {
         let mut holder = self.holder()?.lock();
         if holder.count_read(now) {

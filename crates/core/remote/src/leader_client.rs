@@ -5,6 +5,7 @@
 //! - `holder`: its key leases.
 //! - `locate` and `located_value`: locate values, and hold their routes and read leases.
 //! - `pool`: opens and commits writes, and implements [`Pool`](infinicache_engine::Pool).
+//! - `unsent_reports`: its fetches and reads that the leader has yet to count.
 
 mod capabilities;
 mod compose;
@@ -13,6 +14,7 @@ pub(crate) mod holder;
 mod locate;
 pub(crate) mod located_value;
 pub(crate) mod pool;
+pub(crate) mod unsent_reports;
 
 use std::{
     sync::{
@@ -34,7 +36,7 @@ use parking_lot::Mutex;
 use tokio::{runtime::Handle, sync::Semaphore};
 use tracing::debug;
 
-use self::holder::Holder;
+use self::{holder::Holder, unsent_reports::UnsentReports};
 use crate::{
     address::Address,
     connection::Owner,
@@ -92,6 +94,7 @@ struct Shared {
     view: StatusCache,
     /// The capabilities in the leader's last status.
     capabilities: Mutex<Capabilities>,
+    has_secret: bool,
     budget: Budget,
     hot_cache: Option<HotCache>,
     latencies: LatencyTracker,
@@ -113,6 +116,7 @@ struct Shared {
 struct DatabaseState {
     control: Control,
     recent: RecentReads,
+    unsent_reports: Mutex<UnsentReports>,
 }
 
 /// A write that this client has opened.
@@ -172,6 +176,7 @@ impl LeaderClient {
                 options.deadline,
             ),
             recent: RecentReads::default(),
+            unsent_reports: Mutex::default(),
         };
         let holder = |threshold| {
             Some(Holder::new(
@@ -197,6 +202,7 @@ impl LeaderClient {
                 .then(|| Direct::new(head_start, must_encrypt)),
             view: StatusCache::default(),
             capabilities: Mutex::default(),
+            has_secret: options.secret.is_some(),
             budget,
             hot_cache: options.hot_cache.clone(),
             latencies: LatencyTracker::default(),
@@ -296,6 +302,20 @@ impl LeaderClient {
         &self.database().recent
     }
 
+    pub(crate) fn unsent_reports(&self) -> &Mutex<UnsentReports> {
+        &self.database().unsent_reports
+    }
+
+    /// Returns whether this client knows the pool secret, which `IC.FETCH` requires.
+    pub(crate) fn has_secret(&self) -> bool {
+        self.shared.has_secret
+    }
+
+    /// Runs `future` on the runtime that created this client.
+    pub(crate) fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) {
+        self.shared.runtime.spawn(task::scoped(future));
+    }
+
     pub(crate) fn may_fetch_values(&self) -> bool {
         self.shared.may_fetch_values.load(Relaxed)
     }
@@ -363,11 +383,11 @@ impl LeaderClient {
         let now = clock::now();
         if self.shared.view.must_fetch(now) {
             let proxy = self.clone();
-            self.shared.runtime.spawn(task::scoped(async move {
+            self.spawn(async move {
                 if let Err(error) = proxy.fetch_status().await {
                     debug!(proxy = proxy.address(), %error, "failed to fetch pool status");
                 }
-            }));
+            });
         }
         self.shared.view.current(now)
     }
@@ -390,12 +410,12 @@ impl LeaderClient {
             return;
         };
         let proxy = self.clone();
-        self.shared.runtime.spawn(task::scoped(async move {
+        self.spawn(async move {
             if let Err(error) = message.await {
                 debug!(proxy = proxy.address(), %error, "failed to send notification");
             }
             drop(permit);
-        }));
+        });
     }
 
     /// Sends `command` as a [notification](Self::notify).

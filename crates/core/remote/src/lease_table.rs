@@ -38,6 +38,14 @@ pub(crate) enum LeaseScope {
 /// A key as its readers name it.
 pub(crate) type LeasedKey = (LeaseScope, Bytes);
 
+/// A read under a lease.
+#[derive(Debug, PartialEq, Eq, Hash)]
+pub(crate) struct LeasedRead {
+    pub(crate) range: Range<u64>,
+    /// True if the reader reports its bytes as it delivers them.
+    pub(crate) is_reported: bool,
+}
+
 /// The leases of one session, each with a value of type `T`.
 #[derive(Debug)]
 pub(crate) struct LeaseTable<T> {
@@ -48,8 +56,8 @@ pub(crate) struct LeaseTable<T> {
     /// The entries that end once they are idle.
     watched: HashSet<LeasedKey>,
     bytes: usize,
-    /// The number of unreported reads, by the key's ID and range.
-    reads: IdMap<(u64, Range<u64>), u32>,
+    /// The number of reads since the last renewal, by the key's ID.
+    reads: IdMap<(u64, LeasedRead), u32>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -88,21 +96,21 @@ impl<T> LeaseTable<T> {
             && (self.bytes + MIN_FREE_BYTES <= MAX_BYTES || self.entries.contains_key(key))
     }
 
-    /// Calls `read` on the value of a valid lease. It returns the range to report, and the result.
+    /// Calls `read` on the value of a valid lease. It returns the read to count, and the result.
     pub(crate) fn read<R>(
         &mut self,
         key: &LeasedKey,
         now: Instant,
-        read: impl FnOnce(&T) -> Option<(Range<u64>, R)>,
+        read: impl FnOnce(&T) -> Option<(LeasedRead, R)>,
     ) -> Option<R> {
         let is_valid = now < self.session?.valid_until || fail_point("key_leases_expire");
         let entry = self.entries.get_mut(key)?;
         if !is_valid || now >= entry.valid_until || self.reads.len() >= MAX_REPORTS {
             return None;
         }
-        let (range, result) = read(&entry.value)?;
+        let (read, result) = read(&entry.value)?;
         entry.used = now;
-        *self.reads.entry((entry.id, range)).or_default() += 1;
+        *self.reads.entry((entry.id, read)).or_default() += 1;
         Some(result)
     }
 
@@ -188,14 +196,21 @@ impl<T> LeaseTable<T> {
 
     /// Returns the next request of `holder`, which reports the reads since the last one.
     pub(crate) fn renewal(&mut self, holder: u64) -> Renewal {
-        let report = |((id, range), count)| LeasedReads(id, range, count);
-        Renewal {
+        let mut renewal = Renewal {
             holder,
             session: self.session.map(|it| it.id),
             acknowledged: self.session.map_or(0, |it| it.sequence),
-            reads: self.reads.drain().map(report).collect(),
-            is_last: false,
+            ..Renewal::default()
+        };
+        for ((id, read), count) in self.reads.drain() {
+            let list = if read.is_reported {
+                &mut renewal.reported_reads
+            } else {
+                &mut renewal.reads
+            };
+            list.push(LeasedReads(id, read.range, count));
         }
+        renewal
     }
 
     /// Applies the reply to a renewal that was `sent` then.
@@ -268,7 +283,13 @@ mod tests {
     fn has(table: &mut LeaseTable<()>, scope: u64, now: Instant) -> bool {
         table
             .read(&(LeaseScope::Clients(scope), "k".into()), now, |()| {
-                Some((0..5, ()))
+                Some((
+                    LeasedRead {
+                        range: 0..5,
+                        is_reported: false,
+                    },
+                    (),
+                ))
             })
             .is_some()
     }

@@ -23,6 +23,7 @@
 //! - `page_finder` and `known_extents`: ask the leader for batches of extents, and remember them;
 //! - `pins`: the list of pins; `contents`: what is cached, by model and by prefix;
 //! - `supplied_object`: objects whose pages only their readers can fetch;
+//! - `source_counter`: where the bytes of a read come from; `read_reports`: tells the leader;
 //! - `transfers`: the requests of workers, and fetching ahead;
 //! - `front`: operations that only fronts use;
 //! - `stat`: details of a value for operators;
@@ -67,10 +68,12 @@ mod pins;
 mod pool_status;
 mod proxies;
 mod put;
+mod read_reports;
 mod recent;
 mod relay;
 mod released;
 mod releases;
+mod source_counter;
 mod stat;
 mod streamed_reply;
 mod supplied_object;
@@ -82,7 +85,11 @@ pub use address::{Address, Login, ParseAddressError};
 pub use batch::batch;
 pub use connection::Halves;
 pub use control::Control;
-pub use direct::{Routed, node_links::NodeLinks};
+pub use direct::{
+    Routed,
+    node_links::NodeLinks,
+    reply_times::{NodeTimes, ReplyTimes},
+};
 pub use encryption::PeerEncryption;
 pub use error_reply::{format_error_reply, redirection};
 pub use front::{ForwardedConnection, SentValues};
@@ -95,6 +102,7 @@ pub use paged_value::FindLeader;
 pub use proxies::ProxySet;
 pub use put::{MAX_SHORT_VALUE_BYTES, PutError};
 pub use released::{NO_LEASE, is_unknown_request};
+pub use source_counter::SourceCounter;
 pub use stat::{ChunkStat, Stat};
 pub use supplied_object::{SuppliedObject, Supplier};
 pub use transfers::WorkerConnection;

@@ -42,14 +42,22 @@ pub enum Found {
     Located(LocatedValue),
 }
 
+/// The options of a gateway's lookups.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct LookupOptions {
+    /// This client's ID, if it asks for a key lease.
+    pub(crate) holder: Option<u64>,
+    /// See [`Wanted::reports`].
+    pub(crate) reports: bool,
+}
+
 /// How one key is looked up.
 #[derive(Default)]
 struct Plan {
     fetches_value: bool,
     before: Option<Arc<Location>>,
     reuses_tokens: bool,
-    /// This client's ID, if it asks for a key lease.
-    holder: Option<u64>,
+    options: LookupOptions,
     early: Option<(EarlyReads, Reservation)>,
 }
 
@@ -67,13 +75,14 @@ impl LeaderClient {
         range: &Range<u64>,
         needs_location: bool,
     ) -> Vec<Lookup> {
-        self.look_up_as(None, keys, range, needs_location).await
+        self.look_up_as(LookupOptions::default(), keys, range, needs_location)
+            .await
     }
 
     #[boxed]
     async fn look_up_as(
         &self,
-        holder: Option<u64>,
+        options: LookupOptions,
         keys: &[Bytes],
         range: &Range<u64>,
         needs_location: bool,
@@ -83,7 +92,7 @@ impl LeaderClient {
         let (mut plans, mut requests) = (Vec::new(), Vec::new());
         for key in keys {
             let mut plan = self.plan(key, range, needs_location, &mut allowance);
-            plan.holder = holder;
+            plan.options = options;
             requests.push(self.request(key, range, &plan));
             plans.push(plan);
         }
@@ -105,18 +114,24 @@ impl LeaderClient {
             if stale.is_empty() {
                 break;
             }
-            let plain = |(at, _): &(usize, _)| self.request(&keys[*at], range, &Plan::default());
-            let requests: Vec<_> = stale.iter().map(plain).collect();
+            // The caller will report the read, unless the leader has turned out to be too old for that.
+            let options = LookupOptions {
+                holder: None,
+                reports: options.reports && self.reports_reads(),
+            };
+            let plain = |before| Plan {
+                before,
+                options,
+                ..Plan::default()
+            };
+            let request = |(at, _): &(usize, _)| self.request(&keys[*at], range, &plain(None));
+            let requests: Vec<_> = stale.iter().map(request).collect();
             let replies = self
                 .control()
                 .pipeline_in_batch(Step::Prepare, requests)
                 .await;
             for ((at, before), reply) in mem::take(&mut stale).into_iter().zip(replies) {
-                let plan = Plan {
-                    before: before.clone(),
-                    ..Plan::default()
-                };
-                match self.confirm(&keys[at], plan, reply) {
+                match self.confirm(&keys[at], plain(before.clone()), reply) {
                     Some(result) => results[at] = result,
                     None => stale.push((at, before)),
                 }
@@ -139,18 +154,18 @@ impl LeaderClient {
         key: &Bytes,
         range: &Range<u64>,
     ) -> Result<Option<LocatedValue>, Error> {
-        self.look_up_one(key, range, None).await
+        self.look_up_one(key, range, LookupOptions::default()).await
     }
 
-    /// Looks up the location of one key, and asks for a lease if there is a `holder`.
+    /// Looks up the location of one key.
     pub(crate) async fn look_up_one(
         &self,
         key: &Bytes,
         range: &Range<u64>,
-        holder: Option<u64>,
+        options: LookupOptions,
     ) -> Result<Option<LocatedValue>, Error> {
         let found = self
-            .look_up_as(holder, std::slice::from_ref(key), range, true)
+            .look_up_as(options, std::slice::from_ref(key), range, true)
             .await
             .pop();
         Ok(found.expect("each key has a result")?.map(|it| match it {
@@ -222,10 +237,11 @@ impl LeaderClient {
             key: key.clone(),
             direct: self.direct().is_some() && !plan.reuses_tokens,
             peek: false,
-            holder: plan.holder,
+            holder: plan.options.holder,
             wanted: self.knows_pages().then(|| Wanted {
                 offsets: range.clone().into(),
                 database: None,
+                reports: plan.options.reports,
             }),
         };
         locate.encode()
@@ -266,8 +282,10 @@ impl LeaderClient {
                 Err(error) => return Some(Err(error)),
             },
             Err(Error::Refused(Refusal::UnknownOption)) => {
-                // The next attempt asks for no lease, which may be all that the leader lacks.
-                if plan.holder.is_none() {
+                // The next attempt has no options, which may be all that the leader lacks.
+                if plan.options.reports {
+                    self.forget_capabilities();
+                } else if plan.options.holder.is_none() {
                     self.stop_using_pages();
                 }
                 return None;

@@ -11,6 +11,7 @@ use infinicache_wire::{
     Version, WriteId,
     control::{ControlCommand, PageReply, StoredExtent},
     pages::{BatchRequest, FetchRequest, FindPage, Intent, Record},
+    read_sources::ReadSource,
 };
 
 use crate::{
@@ -18,6 +19,7 @@ use crate::{
     known_extents::KnownExtents,
     leader_client::{LeaderClient, located_value::LocatedValue},
     page_write::{RemoteLease, fetch_command},
+    source_counter::SourceCounter,
 };
 
 /// The state of a page, and the version of its extent if that is on the nodes.
@@ -36,6 +38,7 @@ pub(crate) struct PageFinder {
     /// How long the nodes may send nothing.
     pub(crate) timeout: Duration,
     pub(crate) extents: KnownExtents,
+    pub(crate) sources: Option<SourceCounter>,
 }
 
 impl PageFinder {
@@ -129,13 +132,31 @@ impl PageFinder {
         let version = located.version;
         let end = wanted.end.min(range.end);
         let within = skip + (wanted.start - range.start)..skip + (end - range.start);
+        let source = ReadSource::of_level(located.level);
+        let page = located.fetched();
         let found = LocatedValue::new(leader.clone(), located, owner)?;
         let extents = self.extents.clone();
         // Whatever has moved this extent has probably moved the following ones too.
         let chunks = from_nodes(Reader::new(leader.clone(), found, within))
             .inspect_err(move |_| extents.clear());
         let chunks = unless_silent(chunks.boxed(), self.timeout);
-        Ok((Page::Stored(chunks, end), Some(version)))
+        Ok((
+            Page::Stored(self.counted(chunks, source, page), end),
+            Some(version),
+        ))
+    }
+
+    /// Counts `chunks` for `source`, if the reader wants to know. See [`SourceCounter::count`].
+    pub(crate) fn counted(
+        &self,
+        chunks: Chunks,
+        source: ReadSource,
+        page: Option<Version>,
+    ) -> Chunks {
+        match &self.sources {
+            Some(sources) => sources.count(chunks, source, page),
+            None => chunks,
+        }
     }
 }
 

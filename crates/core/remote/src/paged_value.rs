@@ -17,7 +17,10 @@ use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream};
 use infinicache_engine::Error;
 use infinicache_pages::{Body, Chunks, Directory, OpenRange, Page, PageError, PageQuery, Pages};
-use infinicache_wire::pages::{FetchRequest, Intent, ReadRequest, Record};
+use infinicache_wire::{
+    pages::{Intent, ReadRequest, Record},
+    read_sources::ReadSource,
+};
 use parking_lot::Mutex;
 use tokio::time;
 
@@ -25,7 +28,7 @@ use crate::{
     control::Repeat,
     leader_client::{LeaderClient, located_value::LocatedValue},
     page_finder::{PageFinder, silence},
-    page_write::fetch_command,
+    source_counter::SourceCounter,
     streamed_reply::{StreamedReply, page_error},
 };
 
@@ -51,6 +54,7 @@ pub(crate) struct PagedValue {
     pub(crate) find_leader: Option<FindLeader>,
     /// How long the read waits for a leader and its nodes.
     pub(crate) timeout: Duration,
+    pub(crate) sources: Option<SourceCounter>,
 }
 
 impl PagedValue {
@@ -70,6 +74,7 @@ impl PagedValue {
             record: *record,
             timeout: self.timeout,
             extents: self.found.extents().cloned().unwrap_or_default(),
+            sources: self.sources.clone(),
         };
         let shared = Shared {
             finder,
@@ -166,36 +171,23 @@ impl Shared {
         }
         Ok(page)
     }
-}
 
-/// A request to the origin, which is reported to the leader when it ends.
-struct Fetch {
-    shared: Arc<Shared>,
-    bytes: u64,
-    failed: bool,
-}
-
-impl Fetch {
-    fn count(&mut self, piece: Result<Bytes, PageError>) -> Result<Bytes, PageError> {
-        self.bytes += piece.as_ref().map_or(0, |it| it.len() as u64);
+    /// Reports a piece of the origin's response, or its error, to the leader.
+    fn count_fetched(&self, piece: Result<Bytes, PageError>) -> Result<Bytes, PageError> {
+        let PagedValue { database, key, .. } = &self.value;
+        match &piece {
+            Ok(piece) => self
+                .leader()
+                .report_fetched(*database, key, piece.len() as u64),
+            Err(PageError::Refused(_) | PageError::Unavailable(_)) => {
+                self.leader().report_failed_fetch(*database, key);
+            }
+            Err(_) => {}
+        }
         piece.map_err(|error| {
-            self.failed = matches!(error, PageError::Refused(_) | PageError::Unavailable(_));
-            self.shared.has_fetch_failed.store(true, Relaxed);
+            self.has_fetch_failed.store(true, Relaxed);
             PageError::Interrupted(error.to_string())
         })
-    }
-}
-
-impl Drop for Fetch {
-    fn drop(&mut self) {
-        let report = FetchRequest::Report {
-            bytes: self.bytes,
-            failed: self.failed,
-            database: self.shared.value.database,
-            read: None,
-        };
-        let command = fetch_command(&self.shared.value.key, report);
-        self.shared.leader().notify_command(command);
     }
 }
 
@@ -230,12 +222,9 @@ impl Directory for RemoteDirectory {
             let unexpected = PageError::Refused("the leader offered a page to fetch".into());
             return stream::iter([Err(unexpected)]).boxed();
         };
-        let mut fetch = Fetch {
-            shared: self.0.clone(),
-            bytes: 0,
-            failed: false,
-        };
-        origin(range, intent).map(move |it| fetch.count(it)).boxed()
+        let shared = self.0.clone();
+        let count = move |piece| shared.count_fetched(piece);
+        origin(range, intent).map(count).boxed()
     }
 
     fn relay(&self, range: Range<u64>) -> Chunks {
@@ -267,7 +256,14 @@ impl Directory for RemoteDirectory {
                 shared.watch(&leader, reading).await
             }
         };
-        stream::try_unfold(None, next).boxed()
+        let located = self.0.value.found.located();
+        let source = if located.has_origin && !located.is_cached {
+            ReadSource::Origin
+        } else {
+            ReadSource::Store
+        };
+        let chunks = stream::try_unfold(None, next).boxed();
+        self.0.finder.counted(chunks, source, None)
     }
 
     fn prefetch(&self, range: Range<u64>) -> Option<BoxFuture<'_, bool>> {

@@ -19,6 +19,7 @@ use infinicache_wire::{
     contents::FileLabel,
     control::{PageReply, StoredExtent},
     pages::{BatchRequest, Declared, FetchRequest, FindPage, Intent, ReadRequest, Record},
+    read_sources::ReadSource,
 };
 use parking_lot::Mutex;
 
@@ -27,6 +28,7 @@ use crate::{
     leader_client::LeaderClient,
     page_finder::{PageFinder, silence, unless_silent},
     page_write::fetch_command,
+    source_counter::SourceCounter,
     streamed_reply::StreamedReply,
 };
 
@@ -55,6 +57,7 @@ pub struct SuppliedObject {
     stored: KnownExtents,
     /// How long the leader or the nodes may fail or be silent.
     timeout: Duration,
+    sources: Option<SourceCounter>,
 }
 
 impl LeaderClient {
@@ -112,44 +115,11 @@ impl LeaderClient {
                     state,
                     stored: KnownExtents::default(),
                     timeout,
+                    sources: None,
                 })
             }
             _ => Err(Error::Protocol("unexpected reply to IC.FETCH".into())),
         }
-    }
-
-    /// Counts a read of `length` bytes of the declared object `key` in the leader's statistics.
-    pub fn report_read(&self, key: &Bytes, length: u64, is_hit: bool) {
-        report(self, key, 0, Some((length, is_hit)));
-    }
-}
-
-fn report(leader: &LeaderClient, key: &Bytes, bytes: u64, read: Option<(u64, bool)>) {
-    let request = FetchRequest::Report {
-        bytes,
-        failed: false,
-        database: None,
-        read,
-    };
-    leader.notify_command(fetch_command(key, request));
-}
-
-/// The bytes of a request to a supplier, which are reported when it ends.
-struct Received {
-    object: SuppliedObject,
-    bytes: u64,
-}
-
-impl Received {
-    fn add(&mut self, piece: Bytes) -> Bytes {
-        self.bytes += piece.len() as u64;
-        piece
-    }
-}
-
-impl Drop for Received {
-    fn drop(&mut self) {
-        report(&self.object.leader, &self.object.key, self.bytes, None);
     }
 }
 
@@ -157,6 +127,15 @@ impl SuppliedObject {
     /// Returns the leader's description.
     pub fn state(&self) -> &Declared {
         &self.state
+    }
+
+    /// Returns this object with a counter for the sources of its reads.
+    #[must_use]
+    pub fn counting(&self, sources: &SourceCounter) -> Self {
+        Self {
+            sources: Some(sources.clone()),
+            ..self.clone()
+        }
     }
 
     /// Returns the bytes of `range`. Missing pages come from `supplier`, and are stored.
@@ -242,6 +221,7 @@ impl SuppliedObject {
                     Some(_) => KnownExtents::default(),
                     None => self.stored.clone(),
                 },
+                sources: self.sources.clone(),
             },
             supplier,
             failure: Arc::default(),
@@ -299,12 +279,11 @@ impl Directory for SuppliedPages {
             *failure.lock() = Some((error.to_string(), clock::now()));
             interrupted(error)
         };
-        let mut received = Received {
-            object: self.object.clone(),
-            bytes: 0,
-        };
+        let leader = self.object.leader.clone();
+        let key = self.object.key.clone();
+        let count = move |piece: &Bytes| leader.report_fetched(None, &key, piece.len() as u64);
         let body = supplier.open(range, intent).map_err(failed);
-        body.map_ok(move |it| received.add(it)).boxed()
+        body.inspect_ok(count).boxed()
     }
 
     /// Streams a page that is parked in the backing store.
@@ -336,7 +315,8 @@ impl Directory for SuppliedPages {
             Ok::<_, PageError>(stream::try_unfold(reply, next))
         };
         let chunks = opening.try_flatten_stream().map_err(interrupted);
-        unless_silent(chunks.boxed(), timeout)
+        let chunks = unless_silent(chunks.boxed(), timeout);
+        self.finder.counted(chunks, ReadSource::Store, None)
     }
 
     fn is_cached(&self, index: u64) -> bool {

@@ -26,6 +26,7 @@ use crate::{
     leader_client::{LeaderClient, located_value::LocatedValue},
     located_reader::{LocatedReader, timed_out},
     paged_value::{FindLeader, PagedValue},
+    source_counter::SourceCounter,
 };
 
 /// How long the first attempts wait for the only copy of a small value. If its node has stopped
@@ -45,6 +46,8 @@ pub struct ReadOptions {
     pub pages: Option<Pages>,
     /// The way to the next leader, unless the leader's client finds it by itself.
     pub find_leader: Option<FindLeader>,
+    /// The counter for the sources of a value with a record, if the caller wants to know them.
+    pub sources: Option<SourceCounter>,
 }
 
 /// The reason why a version cannot be read.
@@ -82,6 +85,7 @@ impl ReadOptions {
             origins: None,
             pages: None,
             find_leader: None,
+            sources: None,
         }
     }
 }
@@ -298,6 +302,7 @@ impl ValueReader {
             key,
             find_leader: options.find_leader.clone(),
             timeout: options.timeout,
+            sources: options.sources.clone(),
         };
         let own_pages = || Pages::new(self.leader.budget().clone());
         let pages = options.pages.clone().unwrap_or_else(own_pages);
@@ -391,7 +396,11 @@ impl ValueReader {
         }
         let current = if let database @ Some(_) = self.options.database {
             let offsets = Offsets::NONE;
-            let wanted = Wanted { offsets, database };
+            let wanted = Wanted {
+                offsets,
+                database,
+                reports: false,
+            };
             self.leader.locate_range(key, wanted).await?
         } else {
             self.leader.look_up_location(&key, &(0..0)).await?

@@ -82,6 +82,7 @@ impl Cache {
         let all = self.objects.catalog().tally(&Prefix::default());
         let last_eviction = self.features.room.since_last_eviction();
         let mut report = CacheReport {
+            read_bytes: self.features.read_through.read_bytes(),
             closed: self.closed_reason(),
             objects: all.keys_with_hidden(),
             parked_objects: all.parked,

@@ -12,7 +12,7 @@
 //! - [`content`], [`chunks`], [`labels`]: where its bytes are, who holds them, and what is stored with them;
 //! - [`expiration`], [`reference_bit`], [`residence`]: its expiry time, last use and location;
 //! - [`extent_list`], [`extents`]: values whose bytes are in several objects, or are shared;
-//! - [`origin_record`], [`record_state`], [`check`], [`fetches`], [`written`]: the objects of origins.
+//! - [`origin_record`], [`record_state`], [`check`], [`fetches`], [`unread_bytes`], [`written`]: the objects of origins.
 
 pub(crate) mod check;
 mod chunks;
@@ -26,6 +26,7 @@ mod origin_record;
 mod record_state;
 pub(crate) mod reference_bit;
 mod residence;
+mod unread_bytes;
 mod written;
 
 use std::{
@@ -194,6 +195,7 @@ pub struct OriginRecord {
     pub uncounted: AtomicU64,
     state: Mutex<RecordState>,
     fetches: Mutex<Fetches>,
+    unread: Mutex<unread_bytes::UnreadBytes>,
 }
 
 /// The mutable part of an [`OriginRecord`]. Only [`record_state`] reads and changes it.

@@ -12,12 +12,13 @@
 //! - `adoption`, `written_through`, `flushed`: cache what was written to an origin;
 //! - `supplied` and `models`: objects whose pages only their readers can fetch;
 //! - `residency`: what is cached of an object;
-//! - `collection` and `metrics`: what is counted.
+//! - `counting`: counts reads and fetches; `collection` and `metrics`: the counters.
 #![forbid(unsafe_code)]
 
 mod admission;
 mod adoption;
 mod collection;
+mod counting;
 mod download;
 mod fill;
 mod fill_tokens;
@@ -54,6 +55,7 @@ pub use crate::written_label::check_written_label;
 
 pub use crate::{
     collection::Collection,
+    counting::Counting,
     models::stored_model_bytes,
     origin_pages::RemotePage,
     origin_source::{OriginSource, implied_attributes, validator::validator_of_etag},

@@ -138,9 +138,12 @@ impl Lookup<'_> {
                 let pass = Pass::new(cache, &record);
                 let record = pass.measure(first, blocks).await?;
                 record.uncounted.store(record.record.size, Relaxed);
+                // The download was counted for the record without a size.
+                record.unread().add(record.record.size);
                 return Ok(record);
             }
             record = new(first.len() as u64, true)?;
+            record.unread().add(first.len() as u64);
             body = stream::iter([Ok(first)]).boxed();
         }
         let count = if is_whole || is_busy {

@@ -136,6 +136,7 @@ impl ReadThrough {
         else {
             return Ok(());
         };
+        record.unread().begin_preload();
         match fetch(self, &record, 0..record.record.pages(), Purpose::Required)
             .boxed()
             .await

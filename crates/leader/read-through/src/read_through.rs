@@ -7,13 +7,16 @@ use std::sync::{
 
 use bytes::Bytes;
 use infinicache_objects::{
-    Database, KeyPolicies, Limits, ObjectParts, Objects, OriginObjects, Room, Traffic,
+    KeyPolicies, Limits, ObjectParts, Objects, OriginObjects, Room, Traffic,
 };
 use infinicache_pages::Pages;
 use infinicache_parking::Parking;
 use infinicache_pool::Nodes;
 use infinicache_transfers::Transfers;
-use infinicache_wire::cache_report::{CollectionReport, OriginReport};
+use infinicache_wire::{
+    cache_report::{CollectionReport, OriginReport},
+    read_sources::SourceBytes,
+};
 use prometheus_client::registry::Registry;
 
 use crate::{
@@ -142,36 +145,6 @@ impl ReadThrough {
         setting.is_none() && self.objects.retention().is_pinned(&[key, b"/"].concat())
     }
 
-    /// Counts bytes that were received from the source of a stored key.
-    pub(crate) fn count_fetched(&self, key: &[u8], bytes: u64) {
-        if Database::of(key) != Database::MIRRORS {
-            self.shared.metrics.fetched_bytes.inc_by(bytes);
-        }
-        if let Some(counters) = self.shared.collections.of(key) {
-            counters.fetched.inc_by(bytes);
-        }
-    }
-
-    /// Counts what another process has fetched of a stored key, and whether that has `failed`.
-    pub fn count_remote_fetch(&self, key: &[u8], bytes: u64, failed: bool) {
-        self.count_fetched(key, bytes);
-        self.shared.metrics.errors.inc_by(failed.into());
-    }
-
-    /// Counts a read of `length` bytes toward the bucket or mirror of a stored key.
-    pub fn count_for_collection(&self, key: &[u8], length: u64, is_hit: bool) {
-        if let Some(counters) = self.shared.collections.of(key) {
-            counters.read(length, if is_hit { 0 } else { length });
-        }
-    }
-
-    /// Counts a read of a stored key that does not exist toward its bucket.
-    pub fn count_absent(&self, key: &[u8]) {
-        if let Some(counters) = self.shared.collections.of(key) {
-            counters.absent();
-        }
-    }
-
     /// Returns how many pinned objects were written without being cached whole, as happens in a full pool.
     pub fn uncached_pinned_writes(&self) -> u64 {
         self.shared.uncached_pinned_writes.load(Relaxed)
@@ -183,6 +156,11 @@ impl ReadThrough {
             self.shared.metrics.report(),
             self.shared.collections.report(),
         )
+    }
+
+    /// Returns the bytes that clients have read of buckets, mirrors and origins.
+    pub fn read_bytes(&self) -> SourceBytes {
+        self.shared.metrics.sources()
     }
 
     /// Adds the metrics of origins, buckets and mirrors to `registry`.

@@ -45,6 +45,12 @@ impl ReadThrough {
 
     /// Starts to fetch `ranges` of an origin's object, and reports how much of all of it is not on the nodes.
     pub fn warm_ranges(&self, record: &Arc<OriginRecord>, ranges: &[Range<u64>]) -> Warming {
+        // All releases of `warm` leave the end open. A reader knows the size, and names its ranges.
+        match ranges.last() {
+            Some(range) if range.end == u64::MAX => record.unread().begin_preload(),
+            Some(_) => record.unread().end_preload(),
+            None => {}
+        }
         prefetch::announce(self, record, ranges);
         // First, because a page is stored before its lease ends.
         let is_running = {

@@ -1,9 +1,6 @@
 //! Turns a key into an object that a client may see, and reads its bytes from whichever tier has them.
 
-use std::{
-    ops::Range,
-    sync::{Arc, atomic::Ordering::Relaxed},
-};
+use std::{ops::Range, sync::Arc};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt};
@@ -14,6 +11,7 @@ use infinicache_pages::{Chunks, PageError};
 use infinicache_wire::pages::Offsets;
 
 use crate::{
+    counting::Counting,
     download, fill, heads,
     origin_pages::OriginPages,
     origin_source::{OriginSource, busy_keys::Change},
@@ -135,7 +133,7 @@ impl ReadThrough {
         let length = range.end - range.start;
         let chunks = match found.origin_record() {
             Some(record) => {
-                self.count_read(record, &range);
+                self.count_read(record, &range, Counting::AtLookup);
                 if let Some(page) = self.only_page(record)
                     && let Ok(Some(reader)) = caller.read(&page, range.clone()).await
                 {
@@ -247,23 +245,25 @@ impl ReadThrough {
             return None;
         }
         let bytes = self.objects.cached_bytes(&self.only_page(record)?, range)?;
-        self.shared.metrics.read(bytes.len() as u64, 0);
+        self.count_hot_read(record, bytes.len() as u64);
         Some(bytes)
     }
 
-    /// Counts hits of `range` of a stored key, and marks its bytes as used.
-    pub fn count_leased_reads(&self, key: &[u8], range: &Range<u64>, count: u64) {
+    /// Counts `count` hits of `range` of a stored key, and marks its bytes as used.
+    pub fn count_leased_reads(
+        &self,
+        key: &[u8],
+        range: &Range<u64>,
+        count: u64,
+        counting: Counting,
+    ) {
         let found = self.objects.find(key);
         self.shared.traffic.add_leased_reads(count);
         if range.is_empty() {
             return;
         }
-        let bytes = (range.end - range.start).saturating_mul(count);
-        if let Some(counters) = self.shared.collections.of(key) {
-            counters.add_hits(count, bytes);
-        }
+        self.count_hits(key, found.as_ref(), range, count, counting);
         if let Some(origin) = found.as_ref().and_then(|it| it.origin_record()) {
-            self.shared.metrics.add_hits(count, bytes);
             let range = range.start..range.end.min(origin.record.size);
             for index in origin.record.pages_of(&range).take(MAX_REPORTED_PAGES) {
                 self.objects.find(&origin.page_key(index));
@@ -284,64 +284,5 @@ impl ReadThrough {
         let stored = (record.record.pages() == 1).then(|| self.find_on_nodes(record, 0))??;
         let is_whole = stored.range.end == size && stored.extent.size() == size;
         is_whole.then_some(stored.extent)
-    }
-
-    /// Returns whether `range` of an origin's object was cached before the lookup that found it.
-    pub fn is_hit(&self, record: &OriginRecord, range: &Range<u64>) -> bool {
-        record.uncounted.load(Relaxed) == 0 && self.shared.origins.missing_bytes(record, range) == 0
-    }
-
-    /// Counts a read of an origin's object, and returns whether it is a hit.
-    pub fn count_read(&self, record: &OriginRecord, range: &Range<u64>) -> bool {
-        let length = range.end - range.start;
-        // The lookup's download may be stored by now, but it was not when the client asked.
-        let downloaded = record.uncounted.swap(0, Relaxed).min(length);
-        let missing = downloaded
-            + self
-                .shared
-                .origins
-                .missing_bytes(record, &(range.start + downloaded..range.end));
-        self.shared.metrics.read(length, missing);
-        if let Some(counters) = self.shared.collections.of(&record.key) {
-            counters.read(length, missing);
-        }
-        missing == 0
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use infinicache_engine::{Pool, WriteOptions};
-    use infinicache_objects::fixture::OneNode;
-    use infinicache_wire::pages::Record;
-
-    use super::*;
-    use crate::fixture::read_through;
-
-    #[tokio::test]
-    async fn first_page_counts_as_a_miss_even_if_the_lookup_has_stored_it() {
-        let one = OneNode::new().await;
-        let cache = read_through(&one);
-        let record = Record {
-            id: one.cache.next_version(),
-            size: 4_096,
-            page_bytes: 1_024,
-            origin: Some(1),
-            validator: None,
-        };
-        let record = OriginRecord::new("key".into(), record, true);
-        let opened = Pool::open(&one.cache, &record.page_key(0), Some(1_024), false).await;
-        let write = opened.unwrap().write;
-        one.cache.reserve(write, 1_024).await.unwrap();
-        one.cache
-            .commit(write, 1_024, &WriteOptions::default())
-            .await
-            .unwrap();
-        record.add_pages([0]);
-        record.uncounted.store(1_024, Relaxed);
-        for total in [4_096, 4_096 + 3_072] {
-            assert!(!cache.count_read(&record, &(0..4_096)));
-            assert_eq!(cache.shared.metrics.report().miss_bytes, total);
-        }
     }
 }

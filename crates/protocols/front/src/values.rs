@@ -100,6 +100,7 @@ impl Values<'_> {
             origins: self.options.origins.clone(),
             pages: Some(self.options.pages.get_or_init(create).clone()),
             find_leader: Some(Arc::new(find_leader)),
+            sources: None,
         }
     }
 }

@@ -16,9 +16,6 @@ use crate::metrics::{HttpMetrics, ReadHistograms};
 /// The target of the access log. Its level is `trace`, like that of other lines with keys.
 const ACCESS: &str = "infinicache_access";
 
-/// The smallest response whose rate counts. The time of a smaller one is nearly all latency.
-const MIN_RATE_BYTES: u64 = 1 << 20;
-
 /// A request that counts as in progress until this is dropped.
 pub(crate) struct ActiveRequest {
     active: Gauge,
@@ -96,11 +93,10 @@ impl ActiveRequest {
 impl Drop for ActiveRequest {
     fn drop(&mut self) {
         self.active.dec();
-        let seconds = || (clock::now() - self.began).as_secs_f64();
+        let time = || clock::now() - self.began;
         // A canceled response counts too: clients give up on the slowest ones.
-        if self.has_content && self.sent >= MIN_RATE_BYTES {
-            let rate = self.sent as f64 / seconds().max(1e-6);
-            self.histograms.rate.observe(rate);
+        if self.has_content {
+            self.histograms.observe_rate(self.sent, time());
         }
         if let Some(entry) = &self.entry {
             trace!(
@@ -113,7 +109,7 @@ impl Drop for ActiveRequest {
                 status = entry.status.map(|status| status.as_u16()),
                 bytes = self.sent,
                 first_byte_seconds = self.first_byte.map(|time| time.as_secs_f64()),
-                seconds = seconds(),
+                seconds = time().as_secs_f64(),
                 "request has ended"
             );
         }

@@ -15,7 +15,7 @@
 //! - `store`: finds, writes and deletes values; `source`: the bytes of a write;
 //! - `direct_upload`: a write whose client sends the bytes to the nodes;
 //! - `located`: a read whose client gets the bytes from the nodes;
-//! - `object`: reads a value, also across a failover;
+//! - `object`: reads a value, also across a failover; `provenance`: says where its bytes came from;
 //! - `metrics`: counts connections, requests and bytes; `active_request`: times a request, and logs it.
 #![forbid(unsafe_code)]
 
@@ -28,6 +28,7 @@ mod heartbeat;
 mod located;
 mod metrics;
 mod object;
+mod provenance;
 mod range;
 mod server;
 mod source;
@@ -43,9 +44,10 @@ pub use crate::{
     conditions::{Conditions, Precondition, etag_matches, http_date},
     direct_upload::DirectUpload,
     heartbeat::Heartbeat,
-    located::{locate_until, set_extents},
+    located::{direct_read, locate_until, located_bytes, set_extents},
     metrics::{BatchStatuses, HttpMetrics},
     object::Object,
+    provenance::Provenance,
     range::{ByteRange, content_range},
     server::{Handler, MAX_HEADER_BYTES, Request, Response, ServerOptions, serve},
     store::{Store, UploadFailure},

@@ -1,9 +1,10 @@
 //! The counters of one HTTP server.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use http::{Method, StatusCode};
 use infinicache_daemon::{metrics::wait_histogram, register_metrics};
+use infinicache_wire::read_sources::DirectRead;
 use prometheus_client::{
     encoding::EncodeLabelSet,
     metrics::{
@@ -14,6 +15,9 @@ use prometheus_client::{
     },
     registry::Registry,
 };
+
+/// The smallest read whose rate counts. The time of a smaller one is nearly all latency.
+const MIN_RATE_BYTES: u64 = 1 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct ByOutcome {
@@ -38,6 +42,8 @@ pub struct HttpMetrics {
     pub(crate) active: Gauge,
     pub(crate) sent: Counter,
     pub(crate) reads: Arc<ReadHistograms>,
+    /// The reads from the nodes, as their clients report them.
+    direct_reads: Arc<ReadHistograms>,
     pub(crate) received: Counter,
     pub(crate) connections: Gauge,
     pub(crate) rejected: Counter,
@@ -47,7 +53,17 @@ pub struct HttpMetrics {
 #[derive(Debug)]
 pub(crate) struct ReadHistograms {
     pub(crate) first_byte: Histogram,
-    pub(crate) rate: Histogram,
+    rate: Histogram,
+}
+
+impl ReadHistograms {
+    /// Records the rate of a read that has taken `time` for `bytes`, unless it is small.
+    pub(crate) fn observe_rate(&self, bytes: u64, time: Duration) {
+        if bytes >= MIN_RATE_BYTES {
+            self.rate
+                .observe(bytes as f64 / time.as_secs_f64().max(1e-6));
+        }
+    }
 }
 
 impl Default for ReadHistograms {
@@ -75,11 +91,21 @@ impl HttpMetrics {
             first_byte: "first_byte" in Seconds, "Time from a request for content to its first byte, or to its location on the nodes";
             rate: "read_rate_bytes_per_second", "Rate of each response with at least 1 MiB of content, from its request to its end";
         }
+        register_metrics! { registry, self.direct_reads;
+            first_byte: "direct_first_byte" in Seconds, "Time from the start of a client's read to the first reply of a node";
+            rate: "direct_read_rate_bytes_per_second", "Rate at which a client has read one file from the nodes, for each few seconds";
+        }
     }
 
     /// Returns the number of requests that have started, and whether any is in progress.
     pub fn activity(&self) -> (u64, bool) {
         (self.started.get(), self.active.get() > 0)
+    }
+
+    pub(crate) fn record_direct_read(&self, read: &DirectRead) {
+        let histograms = &self.direct_reads;
+        histograms.first_byte.observe(read.first_byte.as_secs_f64());
+        histograms.observe_rate(read.bytes.total(), read.time);
     }
 
     pub(crate) fn record(&self, method: &Method, status: StatusCode) {

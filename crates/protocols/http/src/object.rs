@@ -7,14 +7,18 @@ use futures_util::{StreamExt, stream};
 use infinicache_engine::{Error, Holders, Pool};
 use infinicache_host::boxed;
 use infinicache_pages::{Origins, Pages};
-use infinicache_remote::{LeaderClient, LocatedValue, ReadFailure, ReadOptions, ValueReader};
+use infinicache_remote::{
+    LeaderClient, LocatedValue, ReadFailure, ReadOptions, SourceCounter, ValueReader,
+};
 use infinicache_wire::{
     Attributes, Version,
     control::{Located, StoredExtent},
     pages::PageSource,
+    read_sources::{ReadSource, SourceBytes},
+    s3_direct::is_long_read,
 };
 
-use crate::body::ByteStream;
+use crate::{body::ByteStream, provenance::Provenance};
 
 /// How long the nodes may send nothing, and how long a paged read waits for a leader.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
@@ -38,6 +42,8 @@ pub struct Object {
     found: LocatedValue,
     /// Replaces the description in `found` for callers.
     described: Option<Arc<Located>>,
+    /// True if the lookup has counted no bytes, so that they are reported as they are delivered.
+    is_reported: bool,
 }
 
 impl Object {
@@ -54,7 +60,12 @@ impl Object {
         } else {
             leader.look_up_leased(key, &expected).await?
         };
+        let is_reported = |size: u64| {
+            let length = expected.end.min(size).saturating_sub(expected.start);
+            (length == 0 || is_long_read(size, length)) && leader.reports_reads()
+        };
         Ok(found.map(|found| Self {
+            is_reported: is_reported(found.located().size),
             readers: readers.clone(),
             key: key.clone(),
             found,
@@ -93,18 +104,38 @@ impl Object {
     }
 
     /// Returns `range` if it is within one stripe in the hot cache. That is much cheaper than a stream.
-    pub fn cached(&self, range: Range<u64>) -> Option<Bytes> {
+    pub fn cached(&self, range: Range<u64>) -> Option<(Bytes, Provenance)> {
         let leader = &self.readers.leader;
         let hot_cache = leader
             .hot_cache()
             .filter(|_| self.found.located().record.is_none())?;
         let geometry = self.found.geometry();
         let memory = leader.budget().reserve_spare(geometry.stripe())?;
-        Some(
-            hot_cache
-                .get(self.found.write(), &geometry, range)?
-                .hold(memory),
-        )
+        let bytes = hot_cache.get(self.found.write(), &geometry, range)?;
+        let bytes = bytes.hold(memory);
+        let sources = SourceBytes::of(ReadSource::Memory, bytes.len() as u64);
+        self.report_read(sources);
+        Some((bytes, Provenance::new(&sources, self.only_page())))
+    }
+
+    /// Adds bytes that a client has got to the statistics, unless the lookup has counted them.
+    pub fn report_read(&self, bytes: SourceBytes) {
+        if self.is_reported {
+            self.readers.leader.report_delivered(&self.key, bytes);
+        }
+    }
+
+    /// Adds bytes that a client has reported to the statistics, unless the lookups of its reads have counted them.
+    pub fn report_direct_read(&self, bytes: SourceBytes) {
+        if is_long_read(self.found.located().size, u64::MAX) {
+            self.report_read(bytes);
+        }
+    }
+
+    /// Returns the version of an origin's object that is located as its only page.
+    fn only_page(&self) -> Option<Version> {
+        let located = self.found.located();
+        located.fetched().filter(|_| located.record.is_none())
     }
 
     /// Returns how far from `offset` on the lookup has found extents on the nodes. More may follow.
@@ -145,25 +176,54 @@ impl Object {
     /// # Errors
     ///
     /// Fails if the first bytes cannot be read.
-    #[boxed]
     pub async fn read(self, range: Range<u64>) -> Result<ByteStream, ReadFailure> {
+        Ok(self.read_with_provenance(range).await?.0)
+    }
+
+    /// Like [`Self::read`], and also says where the first bytes came from.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::read`].
+    #[boxed]
+    pub async fn read_with_provenance(
+        self,
+        range: Range<u64>,
+    ) -> Result<(ByteStream, Provenance), ReadFailure> {
+        let only_page = self.only_page();
         let readers = self.readers;
         let record = self.found.located().record.as_ref();
+        let sources = record.map(|_| SourceCounter::default());
         let options = ReadOptions {
             origins: readers.origins.clone(),
             pages: Some(readers.pages.clone()),
+            sources: sources.clone(),
             ..ReadOptions::new(READ_TIMEOUT)
         };
         let leader = readers.leader.clone();
         let mut download = Download {
             is_sequential: record.is_some_and(|it| it.source() == PageSource::OriginInOnePass),
+            sources: match &sources {
+                Some(counter) => Sources::Pages(counter.clone()),
+                None => Sources::Whole(ReadSource::of_level(self.found.level())),
+            },
+            reported_key: self.is_reported.then(|| self.key.clone()),
             reader: ValueReader::new(leader, Some(self.key), self.found, range, options),
             readers,
             pieces: Vec::new().into_iter(),
         };
-        download.refill().await?;
-        Ok(stream::try_unfold(download, Download::next).fuse().boxed())
+        let first = download.refill().await?;
+        let page = sources.map_or(only_page, |counter| counter.first_page());
+        let bytes = stream::try_unfold(download, Download::next).fuse().boxed();
+        Ok((bytes, Provenance::new(&first, page)))
     }
+}
+
+/// Where the bytes of a download come from.
+enum Sources {
+    /// The value is one object on the nodes.
+    Whole(ReadSource),
+    Pages(SourceCounter),
 }
 
 struct Download {
@@ -171,6 +231,9 @@ struct Download {
     reader: ValueReader,
     /// True if the origin would send the object again for each window.
     is_sequential: bool,
+    sources: Sources,
+    /// The key, if the bytes must be reported to the leader.
+    reported_key: Option<Bytes>,
     pieces: vec::IntoIter<Bytes>,
 }
 
@@ -182,8 +245,8 @@ impl Download {
         Ok(self.pieces.next().map(|piece| (piece, self)))
     }
 
-    /// Reads the next pieces, if any are left.
-    async fn refill(&mut self) -> Result<(), ReadFailure> {
+    /// Reads the next pieces, if any are left, and returns where they came from.
+    async fn refill(&mut self) -> Result<SourceBytes, ReadFailure> {
         let rest = self.reader.rest();
         let pieces = if !rest.is_empty() && self.must_release_budget() {
             let window = WINDOW_BYTES - rest.start % WINDOW_BYTES;
@@ -192,7 +255,15 @@ impl Download {
             self.reader.next().await?
         };
         self.pieces = pieces.into_iter();
-        Ok(())
+        let length = self.reader.rest().start - rest.start;
+        let bytes = match &self.sources {
+            Sources::Whole(source) => SourceBytes::of(*source, length),
+            Sources::Pages(counter) => counter.attribute(length),
+        };
+        if let Some(key) = &self.reported_key {
+            self.readers.leader.report_delivered(key, bytes);
+        }
+        Ok(bytes)
     }
 
     /// Returns whether the download must hold none of the budget while it waits for its client.

@@ -278,6 +278,9 @@ impl Server {
                 self.metrics.record(&batch.method, *status);
             }
         }
+        if let Some(read) = response.extensions().get() {
+            self.metrics.record_direct_read(read);
+        }
         active.record_response(&response);
         response.body_mut().count_as(active);
         Ok(response)

@@ -10,7 +10,8 @@ use std::{
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use infinicache_host::clock;
-use infinicache_http::Body;
+use infinicache_http::{Body, Provenance};
+use infinicache_wire::read_sources::{ReadSource, SourceBytes};
 
 use crate::{
     error::MirrorError,
@@ -32,21 +33,27 @@ pub(crate) struct Content {
     file: Arc<File>,
     bytes: HeldBack,
     length: u64,
-    /// Whether all of the file was cached. It is set with the first bytes.
-    is_hit: Arc<OnceLock<bool>>,
+    first: Arc<OnceLock<FirstBytes>>,
+}
+
+/// What is known once the first bytes of a response have arrived.
+struct FirstBytes {
+    /// Whether all of the file was cached.
+    is_hit: bool,
+    provenance: Provenance,
 }
 
 impl Content {
     /// Prepares to read `parts` of `file`. With `is_rest`, the client may be resuming a download.
     pub(crate) fn new(file: Arc<File>, parts: Vec<Part>, is_rest: bool) -> Self {
         let length = parts.iter().map(Part::length).sum();
-        let is_hit = Arc::new(OnceLock::new());
+        let first = Arc::new(OnceLock::new());
         let reader = Box::new(PartReader {
             file: file.clone(),
             parts: parts.into_iter(),
             last_extent: if is_rest { Extent::Rest } else { Extent::Last },
             current: None,
-            is_hit: is_hit.clone(),
+            first: first.clone(),
         });
         let next = |mut reader: Box<PartReader>| async move {
             Ok(reader.next().await?.map(|it| (it, reader)))
@@ -55,7 +62,7 @@ impl Content {
             file,
             bytes: HeldBack::new(stream::try_unfold(reader, next).boxed(), length),
             length,
-            is_hit,
+            first,
         }
     }
 
@@ -86,16 +93,23 @@ impl Content {
             match clock::within(remaining(), self.bytes.ready()).await {
                 Some(result) => break result?,
                 // A short response is held whole while it is checked.
-                None if !is_registry || self.is_hit.get().is_some() => break,
+                None if !is_registry || self.first.get().is_some() => break,
                 None if remaining().is_zero() => return Err(MirrorError::TimedOut),
                 None => {}
             }
         }
-        let is_hit = self.is_hit.get() == Some(&true) || file.size == 0;
-        files.metrics.record_read(is_hit);
-        files.storage.report_read(&file.key, self.length, is_hit);
+        let is_hit = self.first.get().is_some_and(|first| first.is_hit) || file.size == 0;
+        file.count_response(is_hit);
         file.has_begun.store(true, Relaxed);
         Ok(is_hit)
+    }
+
+    /// Returns where the first bytes came from. Those that have not arrived yet are waiting for the upstream.
+    pub(crate) fn provenance(&self) -> Provenance {
+        let awaited = || Provenance::new(&SourceBytes::of(ReadSource::Origin, self.length), None);
+        self.first
+            .get()
+            .map_or_else(awaited, |first| first.provenance)
     }
 
     pub(crate) fn into_body(self) -> Body {
@@ -114,7 +128,7 @@ struct PartReader {
     parts: vec::IntoIter<Part>,
     last_extent: Extent,
     current: Option<(Part, CheckedRead)>,
-    is_hit: Arc<OnceLock<bool>>,
+    first: Arc<OnceLock<FirstBytes>>,
 }
 
 impl PartReader {
@@ -135,7 +149,13 @@ impl PartReader {
         let Some(mut pieces) = read.next().await? else {
             return Ok(self.current.take().map(|it| vec![it.0.after]));
         };
-        self.is_hit.get_or_init(|| read.is_hit());
+        let length = pieces.iter().map(|piece| piece.len() as u64).sum();
+        let bytes = read.sources().attribute(length);
+        self.file.count_delivered(bytes);
+        self.first.get_or_init(|| FirstBytes {
+            is_hit: read.is_hit(),
+            provenance: Provenance::new(&bytes, read.sources().first_page()),
+        });
         // Sent any earlier, a part's headers would commit the response to its status.
         if !part.before.is_empty() {
             pieces.insert(0, mem::take(&mut part.before));

@@ -12,8 +12,10 @@ use std::{
 
 use infinicache_engine::Error;
 use infinicache_host::{clock, hash::HashMap};
-use infinicache_remote::SuppliedObject;
-use infinicache_wire::{Version, contents::FileLabel, pages::KEEP_RESPONSES_WITHOUT_PAGES};
+use infinicache_remote::{LeaderClient, SuppliedObject};
+use infinicache_wire::{
+    Version, contents::FileLabel, pages::KEEP_RESPONSES_WITHOUT_PAGES, read_sources::SourceBytes,
+};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
@@ -189,6 +191,34 @@ impl Seal {
 }
 
 impl File {
+    /// Counts a response with the file. `is_hit` is true if all of the file was cached.
+    pub(crate) fn count_response(&self, is_hit: bool) {
+        self.files.metrics.record_read(is_hit);
+        if let Some((leader, key)) = self.statistics() {
+            leader.report_response(&key, is_hit);
+        }
+    }
+
+    /// Counts bytes of the file that a client has got.
+    pub(crate) fn count_delivered(&self, bytes: SourceBytes) {
+        if let Some((leader, key)) = self.statistics() {
+            leader.report_delivered(&key, bytes);
+        }
+    }
+
+    /// Counts bytes that the upstream has sent past the cache.
+    pub(crate) fn count_bypassed(&self, bytes: u64) {
+        self.files.metrics.bypassed.inc_by(bytes);
+        if let Some((leader, key)) = self.statistics() {
+            leader.report_fetched(None, &key, bytes);
+        }
+    }
+
+    /// Returns the leader that counts the file's reads, and the file's key there.
+    fn statistics(&self) -> Option<(&LeaderClient, bytes::Bytes)> {
+        Some((self.files.storage.statistics()?, self.key.clone().into()))
+    }
+
     /// Returns the repository's own pages of the file.
     pub(crate) async fn declare(&self, need: Need) -> Result<SuppliedObject, Error> {
         let object = self.declare_at(&self.key, Some(&self.label), need).await?;

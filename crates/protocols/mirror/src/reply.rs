@@ -9,7 +9,8 @@ use http::{
 };
 use infinicache_host::random;
 use infinicache_http::{
-    Conditions, Precondition, Response, content_range, locate_until, set_extents,
+    Conditions, Precondition, Response, content_range, direct_read, locate_until, located_bytes,
+    set_extents,
 };
 use infinicache_wire::{
     control::StoredExtent,
@@ -81,6 +82,9 @@ pub(crate) async fn of_file(
     headers.insert(ACCEPT_RANGES, HeaderValue::from_static("bytes"));
     if request.method == Method::HEAD {
         headers.insert(CONTENT_LENGTH, size.into());
+        if let Some(bytes) = direct_read(&request.headers, &mut response) {
+            file.count_delivered(bytes);
+        }
         if request.headers.contains_key(PAGES_HEADER) {
             return Ok(Box::pin(with_pages(response, &file)).await);
         }
@@ -138,6 +142,7 @@ pub(crate) async fn of_file(
     );
     let headers = response.headers_mut();
     headers.insert(CONTENT_LENGTH, content.length().into());
+    content.provenance().add_to(headers);
     Ok(response.map(|_| content.into_body()))
 }
 
@@ -170,9 +175,15 @@ async fn locate(request: &Parts, file: &File, range: &Range<u64>) -> Option<Vec<
         return None;
     };
     let extents = object.delegate_stored(range.start..until).await;
-    let length = extents.last()?.range.end.min(until) - range.start;
-    file.files.metrics.record_read(true);
-    file.files.storage.report_read(&file.key, length, true);
+    if extents.is_empty() {
+        return None;
+    }
+    file.count_response(true);
+    file.count_delivered(located_bytes(
+        &request.headers,
+        &extents,
+        &(range.start..until),
+    ));
     Some(extents)
 }
 

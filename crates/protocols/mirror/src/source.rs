@@ -11,7 +11,7 @@ use futures_util::{StreamExt, TryStreamExt, stream::BoxStream};
 use infinicache_host::clock;
 use infinicache_origin::{OriginError, Priority};
 use infinicache_pages::{Chunks, PageError};
-use infinicache_remote::SuppliedObject;
+use infinicache_remote::{SourceCounter, SuppliedObject};
 use tokio::time;
 use tracing::debug;
 
@@ -62,6 +62,7 @@ pub(crate) struct Source {
     pub(crate) is_hit: Option<bool>,
     /// True if other clients wait for this read, so that it must not wait long for a rate limit.
     pub(crate) is_shared: bool,
+    pub(crate) sources: SourceCounter,
     needs_first_byte: bool,
     failing_since: Option<Instant>,
 }
@@ -75,6 +76,7 @@ impl Source {
             object: None,
             is_hit: None,
             is_shared: false,
+            sources: SourceCounter::default(),
             needs_first_byte: true,
             failing_since: None,
         }
@@ -152,7 +154,7 @@ impl Source {
             }
             Stage::Upstream(pieces) => match pieces.try_next().await {
                 Ok(Some(piece)) => {
-                    self.file.files.metrics.bypassed.inc_by(piece.len() as u64);
+                    self.file.count_bypassed(piece.len() as u64);
                     return Ok(Some((Supply::Upstream, vec![piece])));
                 }
                 Ok(None) => Stage::Find(Need::Optional, true),
@@ -209,9 +211,13 @@ impl Source {
         let is_complete = found.as_ref().is_ok_and(|it| it.0.state().newest.is_some());
         self.is_hit.get_or_insert(is_complete);
         match found {
-            Ok((object, true)) => Stage::Cache(Supply::Sealed, object.read_stored(range)),
+            Ok((object, true)) => {
+                let chunks = object.counting(&self.sources).read_stored(range);
+                Stage::Cache(Supply::Sealed, chunks)
+            }
             Ok((object, false)) => {
-                let chunks = object.read(pages, range, file.fetcher.clone());
+                let counting = object.counting(&self.sources);
+                let chunks = counting.read(pages, range, file.fetcher.clone());
                 self.object = Some(object);
                 Stage::Cache(Supply::Pages, chunks)
             }

@@ -16,7 +16,7 @@ use infinicache_engine::{Error, WriteOptions};
 use infinicache_host::{clock, task};
 use infinicache_http::Store;
 use infinicache_pages::Pages;
-use infinicache_remote::SuppliedObject;
+use infinicache_remote::{LeaderClient, SuppliedObject};
 use infinicache_wire::{
     Attributes, Condition, HiddenDatabase,
     contents::{Contents, ContentsRequest, FileLabel, Scope},
@@ -219,17 +219,10 @@ impl Storage {
         within(LONG_TIMEOUT, listing.boxed()).await
     }
 
-    /// Counts a read of `length` bytes of a file in the leader's statistics.
-    pub(crate) fn report_read(&self, key: &str, length: u64, is_hit: bool) {
-        if let Some(store) = self
-            .store
-            .as_ref()
-            .filter(|_| !self.is_failing.load(Relaxed))
-        {
-            store
-                .leader()
-                .report_read(&key.to_owned().into(), length, is_hit);
-        }
+    /// Returns the client for the leader's statistics, unless the cache is failing.
+    pub(crate) fn statistics(&self) -> Option<&LeaderClient> {
+        let store = self.store.as_ref()?;
+        (!self.is_failing.load(Relaxed)).then(|| store.leader())
     }
 
     fn usable(self: &Arc<Self>, need: Need) -> Result<&Store, Error> {

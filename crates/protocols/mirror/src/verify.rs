@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures_util::{FutureExt, TryStreamExt};
 use infinicache_host::{backoff::Backoff, clock};
 use infinicache_pages::{Chunks, PageError};
+use infinicache_remote::SourceCounter;
 use infinicache_wire::pages::PAGE_BYTES;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -76,6 +77,11 @@ impl CheckedRead {
     /// Returns whether all of the file was cached. This is known with the first bytes.
     pub(crate) fn is_hit(&self) -> bool {
         self.source.is_hit == Some(true)
+    }
+
+    /// Returns the counter for the sources of the bytes.
+    pub(crate) fn sources(&self) -> &SourceCounter {
+        &self.source.sources
     }
 
     /// Returns the next bytes, or `None` once all of them have passed their check.

@@ -8,7 +8,8 @@ use std::{ops::Range, sync::Arc};
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream};
 use http::header;
 use infinicache_http::{
-    Body, ByteStream, DirectUpload, Object, Response, locate_until, set_extents,
+    Body, ByteStream, DirectUpload, Object, Response, direct_read, locate_until, located_bytes,
+    set_extents,
 };
 use infinicache_web::headers::header_text;
 use infinicache_wire::{
@@ -53,14 +54,26 @@ pub(crate) async fn locate(
     response: &mut Response,
 ) -> bool {
     let size = object.located().size;
-    let extents = match locate_until(&call.request.headers, &range, size) {
-        Some(until) if is_allowed(call) => object.extents(range, until).await.unwrap_or_default(),
-        _ => Vec::new(),
+    let headers = &call.request.headers;
+    let Some(until) = locate_until(headers, &range, size).filter(|_| is_allowed(call)) else {
+        return false;
     };
+    let located = range.start..until;
+    let extents = object.extents(range, until).await.unwrap_or_default();
     if !extents.is_empty() {
+        object.report_read(located_bytes(headers, &extents, &located));
         set_extents(response, size, &extents);
     }
     !extents.is_empty()
+}
+
+/// Counts what the client says that it has read from the nodes.
+pub(crate) fn count_reported(call: &Call, object: &Object, response: &mut Response) {
+    if is_allowed(call)
+        && let Some(bytes) = direct_read(&call.request.headers, response)
+    {
+        object.report_direct_read(bytes);
+    }
 }
 
 /// Makes the cache fetch the ranges that the client will read, and adds its progress to `response`.

@@ -8,6 +8,7 @@ use axum::{
     http::header,
     response::{Html, IntoResponse, Response},
 };
+use infinicache_wire::read_sources::{ReadSource, SourceBytes};
 use infinicache_wire::{
     cache_report::{CacheReport, ThroughputSample},
     control::ClassUsage,
@@ -89,16 +90,14 @@ fn page(class: &str, state: &str, body: &str) -> Response {
     ([(header::CONTENT_SECURITY_POLICY, POLICY)], Html(page)).into_response()
 }
 
-/// Returns the hit ratio: by bytes if there are origins, and otherwise by reads, because a missing key has no size.
+/// Returns the hit ratio, and the figures behind it.
 fn benefit(report: &CacheReport) -> String {
-    let origins = report.origins.unwrap_or_default();
-    let origins = origins.with_mirrors(&report.collections);
-    let has_mirror = report.collections.iter().any(|it| it.is_mirror());
-    let has_origins = report.origins.is_some() || has_mirror;
-    let read = origins.read_bytes();
-    let (totals, method) = if has_origins {
+    let (hits, reads) = report.hit_ratio();
+    let hit_ratio = ("hit ratio", percent(hits, reads));
+    let (totals, method) = if let Some(origins) = report.upstream_totals() {
+        let read = origins.read_bytes();
         let totals = cards(&[
-            ("hit ratio", percent(origins.hit_bytes, read)),
+            hit_ratio,
             (
                 "origins did not have to send",
                 format_size(read.saturating_sub(origins.fetched_bytes)),
@@ -113,16 +112,28 @@ fn benefit(report: &CacheReport) -> String {
         )
     } else {
         let totals = cards(&[
-            (
-                "hit ratio",
-                percent(report.hits, report.hits + report.misses),
-            ),
+            hit_ratio,
             ("hits", report.hits.to_string()),
             ("misses", report.misses.to_string()),
         ]);
         (totals, "The reads of keys")
     };
-    format!("{totals}<small>{method}, since this proxy became leader.</small>")
+    let sources = sources(&report.read_bytes);
+    format!("{totals}<small>{method}, since this proxy became leader.</small>{sources}")
+}
+
+/// Returns the bytes of all buckets and mirrors by where they came from, once there are any.
+fn sources(bytes: &SourceBytes) -> String {
+    if bytes.total() == 0 {
+        return String::new();
+    }
+    let size = |source| format_size(bytes[source]);
+    cards(&[
+        ("read from memory", size(ReadSource::Memory)),
+        ("read from disks", size(ReadSource::Disk)),
+        ("read from the backing store", size(ReadSource::Store)),
+        ("read from origins", size(ReadSource::Origin)),
+    ])
 }
 
 fn capacity(report: &CacheReport) -> String {

@@ -86,12 +86,3 @@ impl fmt::Display for ByteSize {
         write!(f, "{}", self.0)
     }
 }
-
-/// Formats a number of bytes with one decimal, such as `1.5 GiB`.
-pub fn format_size(count: u64) -> String {
-    let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
-    match units.into_iter().find(|(shift, _)| count >> shift > 0) {
-        Some((shift, unit)) => format!("{:.1} {unit}", count as f64 / (1_u64 << shift) as f64),
-        None => format!("{count} B"),
-    }
-}

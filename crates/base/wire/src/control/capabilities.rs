@@ -30,6 +30,8 @@ pub enum Capability {
     Contents,
     /// `IC.COMMIT` with `TICKET` and `NEXT`.
     Tickets,
+    /// `IC.LOCATE` with `REPORT`, and the reports of delivered bytes.
+    ReadReports,
     /// One that only another release knows.
     #[serde(other)]
     Unknown,
@@ -61,6 +63,7 @@ impl Capabilities {
                 Decisions,
                 Contents,
                 Tickets,
+                ReadReports,
             ]),
         }
     }

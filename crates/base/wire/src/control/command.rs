@@ -315,10 +315,16 @@ impl ControlCommand {
                 words.push(key.clone());
                 words.extend(direct.then(|| word(DIRECT)));
                 words.extend(peek.then(|| word(PEEK)));
-                if let Some(Wanted { offsets, database }) = wanted {
+                if let Some(Wanted {
+                    offsets,
+                    database,
+                    reports,
+                }) = wanted
+                {
                     let Offsets(first, last) = offsets;
                     words.extend([word(RANGE), text(first), text(last)]);
                     words.extend(database.iter().flat_map(|it| [word(DB), text(it)]));
+                    words.extend(reports.then(|| word(REPORT)));
                 }
                 words.extend(
                     holder
@@ -444,7 +450,7 @@ impl ControlCommand {
             }
             (Verb::Lease, [renewal, rest @ ..]) => {
                 let renewal: Box<Renewal> = document(renewal)?;
-                if renewal.reads.len() > key_lease::MAX_REPORTS {
+                if renewal.reads.len() + renewal.reported_reads.len() > key_lease::MAX_REPORTS {
                     return Err(CommandError::SYNTAX);
                 }
                 (Self::Lease(renewal), rest)
@@ -525,6 +531,7 @@ const COPY: &str = "COPY";
 const PEEK: &str = "PEEK";
 const RANGE: &str = "RANGE";
 const DB: &str = "DB";
+const REPORT: &str = "REPORT";
 const REPLACES: &str = "REPLACES";
 const ATTRIBUTES: &str = "ATTRIBUTES";
 const TICKET: &str = "TICKET";
@@ -659,7 +666,12 @@ fn wanted(options: &mut &[Bytes]) -> Result<Option<Wanted>, CommandError> {
     let offsets = Offsets(next_number(options)?, next_number(options)?);
     let database = take(options, DB).then(|| next_number(options));
     let database = database.transpose()?;
-    Ok(Some(Wanted { offsets, database }))
+    let reports = take(options, REPORT);
+    Ok(Some(Wanted {
+        offsets,
+        database,
+        reports,
+    }))
 }
 
 fn next_number<N: std::str::FromStr>(options: &mut &[Bytes]) -> Result<N, CommandError> {

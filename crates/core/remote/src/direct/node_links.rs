@@ -4,6 +4,7 @@
 //! the bytes through the gateway, which can.
 
 use std::{
+    mem,
     ops::Range,
     sync::{
         Arc,
@@ -25,9 +26,13 @@ use infinicache_wire::{
     control::{Located, Opened, Placed, Route},
     token::Permission,
 };
+use parking_lot::Mutex;
 use tracing::debug;
 
-use super::{Direct, Path, Registration};
+use super::{
+    Direct, Path, Registration,
+    reply_times::{ReplyTimes, RequestTimer},
+};
 
 /// How long requests wait for the first connection to a node.
 const CONNECT_WAIT: Duration = Duration::from_secs(1);
@@ -89,7 +94,7 @@ impl NodeLinks {
         }
     }
 
-    /// Fills each buffer with the value from its offset.
+    /// Fills each buffer with the value from its offset, and returns how long the nodes took.
     ///
     /// # Errors
     ///
@@ -100,11 +105,17 @@ impl NodeLinks {
         located: Located,
         ranges: Vec<(u64, &mut [u8])>,
         timeout: Duration,
-    ) -> Result<(), Error> {
+    ) -> Result<ReplyTimes, Error> {
+        let times = Arc::new(Mutex::new(ReplyTimes::new(&located.routes)));
+        let transfer = Transfer {
+            times: Some(times.clone()),
+            ..self.transfer(None)
+        };
         let chunks = self.register(located)?;
-        read_ranges_into(&self.transfer(None), &chunks, ranges, timeout)
+        read_ranges_into(&transfer, &chunks, ranges, timeout)
             .await
-            .inspect_err(|_| self.record_failure())
+            .inspect_err(|_| self.record_failure())?;
+        Ok(mem::take(&mut *times.lock()))
     }
 
     /// Returns the bytes of `range`, one stripe after another.
@@ -227,6 +238,7 @@ impl NodeLinks {
         Transfer {
             links: self.clone(),
             opened: opened.map(Arc::new),
+            times: None,
         }
     }
 }
@@ -236,6 +248,7 @@ impl NodeLinks {
 struct Transfer {
     links: NodeLinks,
     opened: Option<Arc<Opened>>,
+    times: Option<Arc<Mutex<ReplyTimes>>>,
 }
 
 impl Pool for Transfer {
@@ -243,8 +256,11 @@ impl Pool for Transfer {
     type Value = Chunks;
 
     fn link(&self, member: MemberId) -> Option<Unrelayed> {
-        let direct = self.links.direct.clone();
-        Some(Unrelayed { direct, member })
+        Some(Unrelayed {
+            direct: self.links.direct.clone(),
+            member,
+            times: self.times.clone(),
+        })
     }
 
     fn budget(&self) -> &Budget {
@@ -292,6 +308,7 @@ impl Pool for Transfer {
 struct Unrelayed {
     direct: Arc<Direct>,
     member: MemberId,
+    times: Option<Arc<Mutex<ReplyTimes>>>,
 }
 
 impl NodeLink for Unrelayed {
@@ -300,6 +317,8 @@ impl NodeLink for Unrelayed {
     }
 
     async fn call_into(&self, request: Request, mut loan: Option<Loan>) -> Reply {
+        let start = |times| RequestTimer::start(times, self.member);
+        let _timer = self.times.clone().map(start);
         // Enough to find a link closed, to connect, and to send the request again.
         for _ in 0..3 {
             match self.direct.path(self.member, &request) {

@@ -1,7 +1,7 @@
 //! Sends the requests that an older leader may not know.
 
 use infinicache_engine::Error;
-use infinicache_wire::control::Capability;
+use infinicache_wire::control::{Capabilities, Capability};
 
 use super::LeaderClient;
 use crate::error_reply::leader_too_old;
@@ -10,7 +10,17 @@ impl LeaderClient {
     /// Returns whether the leader has listed `capability`, and refreshes that list in the background.
     pub(crate) fn has(&self, capability: Capability) -> bool {
         self.cached_status();
+        self.has_listed(capability)
+    }
+
+    /// Returns whether the leader has listed `capability` in its last status.
+    pub(crate) fn has_listed(&self, capability: Capability) -> bool {
         self.shared.capabilities.lock().has(capability)
+    }
+
+    /// Forgets the capabilities, because an older leader has taken over.
+    pub(crate) fn forget_capabilities(&self) {
+        *self.shared.capabilities.lock() = Capabilities::default();
     }
 
     /// Returns whether the leader has said that it lacks `capability`.

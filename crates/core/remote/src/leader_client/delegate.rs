@@ -9,6 +9,7 @@ use infinicache_host::boxed;
 use infinicache_wire::{
     control::{ControlCommand, ExtentBatch, Located, Opened, PageReply, StoredExtent},
     pages::{BatchRequest, FindPage, Intent, Offsets, Record, Wanted},
+    s3_direct::is_long_read,
 };
 
 use super::{LeaderClient, located_value::LocatedValue};
@@ -72,6 +73,7 @@ impl LeaderClient {
     }
 
     /// Appends the extents of `ahead` that follow `extents`, and counts that range as read as far as they go.
+    /// If this client [reports reads](Self::reports_reads), the bytes of a long one are left to that report.
     ///
     /// # Errors
     ///
@@ -102,7 +104,10 @@ impl LeaderClient {
                 break;
             }
         }
-        if end_of(extents) > ahead.start {
+        // The batches have counted toward the promotion of their extents. A whole value has no batches.
+        let Located { size, record, .. } = found.located();
+        let is_counted = record.is_some() && is_long_read(*size, u64::MAX) && self.reports_reads();
+        if end_of(extents) > ahead.start && !is_counted {
             self.locate_again(key, (ahead.start..end_of(extents)).into(), false)
                 .await?;
         }
@@ -140,6 +145,7 @@ impl LeaderClient {
             wanted: Some(Wanted {
                 offsets,
                 database: None,
+                reports: self.reports_reads(),
             }),
             holder: None,
         };

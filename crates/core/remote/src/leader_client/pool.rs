@@ -10,10 +10,7 @@ use infinicache_erasure::UNIT_MAX;
 use infinicache_host::{boxed, clock, task};
 use infinicache_wire::{
     Attributes, MemberId, Version, WriteId,
-    control::{
-        Capabilities, Capability, CommitReply, ControlCommand, Opened, Placed, PoolStatus,
-        TicketOptions,
-    },
+    control::{Capability, CommitReply, ControlCommand, Opened, Placed, PoolStatus, TicketOptions},
     ticket::{Committed, Ticket},
     token::Permission,
 };
@@ -195,7 +192,7 @@ impl LeaderClient {
                 Err(Error::Refused(Refusal::UnknownOption))
                     if tickets != TicketOptions::default() =>
                 {
-                    *self.shared.capabilities.lock() = Capabilities::default();
+                    self.forget_capabilities();
                     if std::mem::take(&mut tickets).redeems.is_some() {
                         return Err(Error::NoWrite);
                     }

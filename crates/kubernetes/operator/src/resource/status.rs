@@ -307,7 +307,7 @@ pub struct CacheFigures {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub transfers: Vec<String>,
 
-    /// Fraction of reads that found a value
+    /// Fraction of the bytes of origins and mirrors that came from the cache; without those, of reads that found a value
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hit_ratio: Option<String>,
 

@@ -235,8 +235,8 @@ fn rounded(count: u64) -> i64 {
 }
 
 fn hit_ratio(report: &CacheReport) -> Option<String> {
-    let reads = report.hits + report.misses;
-    let hundredths = (report.hits * 100).checked_div(reads)?;
+    let (hits, reads) = report.hit_ratio();
+    let hundredths = (u128::from(hits) * 100).checked_div(reads.into())?;
     Some(format!("{}.{:02}", hundredths / 100, hundredths % 100))
 }
 

@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use infinicache_host::{boxed, failpoint::fail_point};
 use infinicache_objects::{KEY_LEASE_TIME, KeyLeases, LeaseRequest, ObjectRef};
+use infinicache_read_through::Counting;
 use infinicache_wire::key_lease::{Grant, LeasedReads, Renewal, Renewed};
 
 use super::Keyspace;
@@ -27,13 +28,17 @@ impl Keyspace {
     /// Answers `IC.LEASE`. Returns `None` if the holder has no session afterwards.
     #[boxed]
     pub async fn renew_key_leases(&self, renewal: &Renewal) -> Option<Renewed> {
-        for LeasedReads(id, range, count) in &renewal.reads {
-            if let Some(key) = self.key_leases().key(renewal.holder, *id) {
-                self.features
-                    .read_through
-                    .count_leased_reads(&key, range, (*count).into());
+        for (reads, counting) in [
+            (&renewal.reads, Counting::AtLookup),
+            (&renewal.reported_reads, Counting::OnDelivery),
+        ] {
+            for LeasedReads(id, range, count) in reads {
+                if let Some(key) = self.key_leases().key(renewal.holder, *id) {
+                    let read_through = &self.features.read_through;
+                    read_through.count_leased_reads(&key, range, (*count).into(), counting);
+                }
+                tokio::task::consume_budget().await;
             }
-            tokio::task::consume_budget().await;
         }
         let limit = || {
             if fail_point("key_leases_end_with_the_leaders") {

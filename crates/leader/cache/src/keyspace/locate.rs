@@ -6,11 +6,12 @@ use bytes::Bytes;
 use infinicache_engine::{Error, Holders};
 use infinicache_objects::{Database, Layout, ObjectRef, OriginRecord, Role};
 use infinicache_parking::parked_record;
-use infinicache_read_through::implied_attributes;
+use infinicache_read_through::{Counting, implied_attributes};
 use infinicache_wire::{
     control::Located,
     front::ValueReference,
     pages::{Offsets, PagedReference, Wanted},
+    s3_direct::is_long_read,
     token::Permission,
 };
 use infinicache_write_back::value_key;
@@ -126,7 +127,15 @@ impl Keyspace {
                 .merge_extents(&Bytes::copy_from_slice(key))
                 .await?;
         }
-        let is_hit = self.count_lookup(key, found.as_ref(), offsets);
+        let size = found.as_ref().map_or(0, ObjectRef::size);
+        let Range { start, end } = offsets.range(size);
+        let counting = match wanted {
+            Some(wanted) if wanted.reports && is_long_read(size, end - start) => {
+                Counting::OnDelivery
+            }
+            _ => Counting::AtLookup,
+        };
+        let is_hit = self.count_lookup(key, found.as_ref(), offsets, counting);
         let page = found
             .as_ref()
             .and_then(|found| self.readable_for(found, offsets).page);
@@ -151,6 +160,7 @@ impl Keyspace {
         let mut location = self.location(&readable, lease, direct);
         location.located.grant = grant;
         if location.located.record.is_some() {
+            location.located.is_cached = is_hit && !range.is_empty();
             location.located.extents = self.first_extents(&found, range, direct);
         }
         Ok(Some(location))
@@ -163,15 +173,16 @@ impl Keyspace {
         key: &[u8],
         found: Option<&ObjectRef>,
         offsets: Offsets,
+        counting: Counting,
     ) -> bool {
         let read_through = &self.features.read_through;
         let range = offsets.range(found.map_or(0, ObjectRef::size));
         if let Some(record) = found.and_then(|found| found.origin_record()) {
-            return range.is_empty() || read_through.count_read(record, &range);
+            return range.is_empty() || read_through.count_read(record, &range, counting);
         }
         if offsets != Offsets::NONE && !Database::of(key).is_hidden() {
             match found {
-                Some(_) => read_through.count_for_collection(key, range.end - range.start, true),
+                Some(_) => read_through.count_hits(key, found, &range, 1, counting),
                 None => read_through.count_absent(key),
             }
         }
@@ -211,7 +222,9 @@ impl Keyspace {
         let lease = is_readable.then(|| owned.lease_read(leased))??;
         self.objects.record_read(&leased.0, length);
         if let Some(record) = readable.record {
-            self.features.read_through.count_read(record, &range);
+            self.features
+                .read_through
+                .count_read(record, &range, Counting::AtLookup);
         }
         let request = owned.lease_request.take();
         Some(ValueReference {
@@ -302,7 +315,8 @@ impl Keyspace {
             parked: record.is_some(),
             record: record.map(Box::new),
             extents: None,
-            has_origin: origin.is_some(),
+            has_origin: origin.is_some() || found.is_page(),
+            is_cached: false,
             grant: None,
             attributes,
             level: holder.level(),

@@ -117,15 +117,17 @@ impl Keyspace {
                 failed,
                 database,
                 read,
+                delivered,
             } => {
                 let key = self.encode_in(database, key)?;
-                self.features
-                    .read_through
-                    .count_remote_fetch(&key, bytes, failed);
+                let read_through = &self.features.read_through;
+                // First, because the delivered bytes may be those that were fetched.
+                read_through.count_remote_fetch(&key, bytes, failed);
                 if let Some((length, is_hit)) = read {
-                    self.features
-                        .read_through
-                        .count_for_collection(&key, length, is_hit);
+                    read_through.count_whole_response(&key, length, is_hit);
+                }
+                if let Some(delivered) = delivered {
+                    read_through.count_delivered(&key, delivered);
                 }
             }
             FetchRequest::Declare {

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use infinicache_engine::Error;
 use infinicache_host::boxed;
 use infinicache_objects::{Object, ObjectRef, ValueReader};
+use infinicache_read_through::Counting;
 use infinicache_wire::{control::Located, pages::Offsets};
 
 use super::{Keyspace, locate::Location};
@@ -38,7 +39,7 @@ impl Keyspace {
             return Ok(SmallLookup::Declined);
         }
         let Some(found) = self.resolve(key, self.objects.find(key), offsets).await? else {
-            self.count_lookup(key, None, offsets);
+            self.count_lookup(key, None, offsets, Counting::AtLookup);
             self.features.traffic.read(false);
             return Ok(SmallLookup::Missing);
         };
@@ -46,9 +47,12 @@ impl Keyspace {
         if !readable.is_one_stripe() {
             return Ok(SmallLookup::Declined);
         }
-        self.features
-            .traffic
-            .read(self.count_lookup(key, Some(&found), offsets));
+        self.features.traffic.read(self.count_lookup(
+            key,
+            Some(&found),
+            offsets,
+            Counting::AtLookup,
+        ));
         let located = self.location(&readable, None, false).located;
         Ok(SmallLookup::Found(
             Box::new(located),

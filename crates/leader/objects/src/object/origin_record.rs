@@ -23,7 +23,7 @@ use infinicache_wire::{
 };
 use parking_lot::{Mutex, MutexGuard};
 
-use super::{OriginRecord, Slice, Written, fetches::Fetches};
+use super::{OriginRecord, Slice, Written, fetches::Fetches, unread_bytes::UnreadBytes};
 
 impl OriginRecord {
     /// Creates a record. With `is_sized` false, the keys of its pages do not contain its size.
@@ -38,7 +38,13 @@ impl OriginRecord {
             uncounted: AtomicU64::new(0),
             state: Mutex::default(),
             fetches: Mutex::default(),
+            unread: Mutex::default(),
         }
+    }
+
+    /// Locks the account of the fetched bytes that no read has counted.
+    pub fn unread(&self) -> MutexGuard<'_, UnreadBytes> {
+        self.unread.lock()
     }
 
     /// Creates a record from a reader's description of it.

@@ -6,7 +6,7 @@ use std::sync::{
 };
 
 use infinicache_store::Backup;
-use infinicache_wire::NodeClass;
+use infinicache_wire::{NodeClass, read_sources::ReadSource};
 use parking_lot::Mutex;
 
 /// The unit in which reads are counted is this fraction of an object.
@@ -69,6 +69,12 @@ impl Residence {
     /// Returns the [level](NodeClass::level) of the class that holds the chunks, or `None` if the object has no chunks.
     pub fn level_on_nodes(&self) -> Option<u8> {
         (!self.is_parked).then(|| self.level())
+    }
+
+    /// Returns where a read of the object's own bytes gets them.
+    pub fn read_source(&self) -> ReadSource {
+        self.level_on_nodes()
+            .map_or(ReadSource::Store, ReadSource::of_level)
     }
 
     pub(crate) fn set_class(&self, class: NodeClass) {

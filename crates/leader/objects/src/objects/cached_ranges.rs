@@ -2,6 +2,8 @@
 
 use std::{ops::Range, sync::Arc};
 
+use infinicache_wire::read_sources::ReadSource;
+
 use super::{Objects, origin_objects::OriginObjects};
 use crate::{
     metadata::catalog::Catalog,
@@ -34,6 +36,17 @@ impl OriginObjects {
     /// Returns how many bytes of `range` are neither on the nodes nor in the backing store.
     pub fn missing_bytes(&self, origin: &OriginRecord, range: &Range<u64>) -> u64 {
         total_length(&self.gaps(origin, range, Catalog::peek))
+    }
+
+    /// Returns where the byte at `offset` is cached, if it is. Does not count as an access.
+    pub fn source_at(&self, origin: &OriginRecord, offset: u64) -> Option<ReadSource> {
+        let catalog = &self.metadata.catalog;
+        let slice = origin.slices_from(offset).first();
+        let extent = slice
+            .filter(|slice| slice.range.contains(&offset))
+            .and_then(|slice| catalog.peek(slice.extent.key()));
+        let page = || catalog.peek(&origin.page_key(origin.record.page_of(offset)));
+        Some(extent.or_else(page)?.residence.read_source())
     }
 
     /// Returns the parts of `range` that are neither in an extent nor in a page that `find_page` returns.

@@ -183,6 +183,7 @@ impl Objects {
             grant: None,
             parked: false,
             has_origin: false,
+            is_cached: false,
             record: None,
             extents: None,
             attributes: None,

@@ -10,6 +10,7 @@ use prometheus_client::{
 };
 
 use super::Collection;
+use crate::metrics::ReadCounters;
 
 type Labels = [(&'static str, String); 2];
 type ResultLabels = [(&'static str, String); 3];
@@ -31,9 +32,7 @@ pub(crate) struct CollectionMetrics {
 pub(crate) struct Counters {
     collection: Collection,
     stored: Gauge<u64, AtomicU64>,
-    /// Hits and misses.
-    reads: [Counter; 2],
-    read_bytes: [Counter; 2],
+    pub(crate) reads: ReadCounters,
     pub(crate) fetched: Counter,
 }
 
@@ -43,15 +42,11 @@ impl CollectionMetrics {
         for collection in collections {
             let kind = || ("kind", collection.kind().to_owned());
             let name = || ("name", collection.name().to_owned());
-            let by_result = |family: &Family<ResultLabels, Counter>| {
-                let labels = |result: &str| [kind(), name(), ("result", result.to_owned())];
-                ["hit", "miss"].map(|it| family.get_or_create(&labels(it)).clone())
-            };
+            let labels = |result: &str| [kind(), name(), ("result", result.to_owned())];
             let counters = Counters {
                 collection: collection.clone(),
                 stored: metrics.stored.get_or_create(&[kind(), name()]).clone(),
-                reads: by_result(&metrics.reads),
-                read_bytes: by_result(&metrics.read_bytes),
+                reads: ReadCounters::new(&metrics.reads, &metrics.read_bytes, labels),
                 fetched: metrics.fetched.get_or_create(&[kind(), name()]).clone(),
             };
             metrics.each.push(counters);
@@ -63,7 +58,7 @@ impl CollectionMetrics {
         register_metrics! { registry, self;
             stored: "collection_stored" in Bytes, "Size of what a bucket or mirror has on the nodes";
             reads: "collection_reads", "Reads of a bucket or mirror: a hit if all their bytes were cached, else a miss";
-            read_bytes: "collection_read" in Bytes, "Bytes that those reads requested, by whether they were cached";
+            read_bytes: "collection_read" in Bytes, "Bytes of those reads: a miss for each that the origin had to send, else a hit";
             fetched: "collection_fetched" in Bytes, "Bytes that a bucket or mirror has received from its origin";
         }
     }
@@ -97,32 +92,12 @@ impl CollectionMetrics {
             name: it.collection.name().to_owned(),
             stored_bytes: it.stored.get(),
             is_size_unknown,
-            hits: it.reads[0].get(),
-            misses: it.reads[1].get(),
-            hit_bytes: it.read_bytes[0].get(),
-            miss_bytes: it.read_bytes[1].get(),
+            hits: it.reads.hits.get(),
+            misses: it.reads.misses.get(),
+            hit_bytes: it.reads.hit_bytes.get(),
+            miss_bytes: it.reads.miss_bytes.get(),
             fetched_bytes: it.fetched.get(),
         };
         self.each.iter().map(report).collect()
-    }
-}
-
-impl Counters {
-    /// Counts a read of `length` bytes, of which `missing` were not cached.
-    pub(crate) fn read(&self, length: u64, missing: u64) {
-        self.reads[usize::from(missing > 0)].inc();
-        self.read_bytes[0].inc_by(length.saturating_sub(missing));
-        self.read_bytes[1].inc_by(missing);
-    }
-
-    /// Counts reads of `bytes` in all that were cached.
-    pub(crate) fn add_hits(&self, count: u64, bytes: u64) {
-        self.reads[0].inc_by(count);
-        self.read_bytes[0].inc_by(bytes);
-    }
-
-    /// Counts a read of a key that does not exist.
-    pub(crate) fn absent(&self) {
-        self.reads[1].inc();
     }
 }

@@ -65,13 +65,17 @@ pub(crate) async fn object_if(
         if is_head && call.header(WILL_READ).is_some() {
             Box::pin(direct::announce(&call, &object, &mut response)).await?;
         }
+        if is_head {
+            direct::count_reported(&call, &object, &mut response);
+        }
         if is_head || range.is_empty() {
             return Ok(response);
         }
         if !admits(range.end - range.start) {
             return Err(S3Error::NOT_IMPLEMENTED.because("The object needs its own request"));
         }
-        if let Some(bytes) = object.cached(range.clone()) {
+        if let Some((bytes, provenance)) = object.cached(range.clone()) {
+            provenance.add_to(response.headers_mut());
             *response.body_mut() = bytes.into();
             return Ok(response);
         }
@@ -81,8 +85,9 @@ pub(crate) async fn object_if(
             return Ok(response);
         }
         // The rare futures are boxed, because every request would copy them.
-        match Box::pin(object.read(range.clone())).await {
-            Ok(bytes) => {
+        match Box::pin(object.read_with_provenance(range.clone())).await {
+            Ok((bytes, provenance)) => {
+                provenance.add_to(response.headers_mut());
                 *response.body_mut() = Body::stream(bytes, Some(range.end - range.start));
                 return Ok(response);
             }
@@ -191,7 +196,7 @@ fn head(
     let etag = metadata::etag(attributes, located.version);
     let modified = metadata::modified(attributes, located.version);
     let mut response = response::empty(StatusCode::OK);
-    response.headers_mut().reserve(12);
+    response.headers_mut().reserve(14);
     response::set(&mut response, header::ETAG, &etag);
     let headers = response.headers_mut();
     headers.insert(header::LAST_MODIFIED, http_date(modified));

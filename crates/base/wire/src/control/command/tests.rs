@@ -85,6 +85,10 @@ fn commands() -> impl Strategy<Value = ControlCommand> {
                 session: is_last.then(Version::default),
                 acknowledged: number,
                 reads: vec![key_lease::LeasedReads(holder, 0..number, count)],
+                reported_reads: vec![
+                    key_lease::LeasedReads(number, 0..holder, count);
+                    is_last.into()
+                ],
                 is_last,
             }))
         }),
@@ -149,7 +153,8 @@ fn commands() -> impl Strategy<Value = ControlCommand> {
             holder: direct.then_some(u64::MAX),
             wanted: (!peek).then(|| Wanted {
                 offsets: Offsets(3, -1),
-                database: direct.then_some(2)
+                database: direct.then_some(2),
+                reports: key.len() % 2 == 0
             }),
             key,
             direct,
