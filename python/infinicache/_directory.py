@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from ._client import Client, or_default
+from ._load_log import logged_load
 from ._memory_directory import MemoryDirectory
 from ._source import Progress, Source, retry_if_replaced
 
@@ -63,9 +64,11 @@ def fetch_directory(
         if not os.fspath(path):
             raise ValueError("path is empty: name a directory, such as '.', or pass None")
         path = os.path.abspath(os.path.expanduser(path))
-        files.fetch(path)
+        with logged_load(source):
+            files.fetch(path)
         return Directory(path)
-    directory = retry_if_replaced(lambda: _fill_memory(files))
+    with logged_load(source):
+        directory = retry_if_replaced(lambda: _fill_memory(files))
     _in_memory[str(directory.path)] = directory
     return Directory(directory.path)
 

@@ -34,6 +34,7 @@ from . import _vllm_directory, _vllm_ranks, _vllm_reload
 from ._base import SCHEME
 from ._client import Client
 from ._group import Group
+from ._load_log import logged_load
 from ._model_files import read_headers
 from ._safetensors_header import Budget, Unsupported
 from ._settings import HUB_SCHEME
@@ -205,7 +206,7 @@ class Loader(DefaultModelLoader):
         _vllm_reload.install()
         self._layout = []
         # After an error, the other ranks wait in a broadcast until the stream is closed.
-        with self._streams:
+        with logged_load(self._prepared.get("url", model_config.model), logger), self._streams:
             super().load_weights(model, model_config)
         model._infinicache = _vllm_reload.History(
             model_config.model,

@@ -21,6 +21,7 @@ from vllm.model_executor.model_loader.reload import finalize_layerwise_reload
 
 from . import _vllm_ranks, _vllm_ties
 from ._follower import is_outage
+from ._load_log import logged_load
 from ._vllm import EPLB_OBSTACLE, LOAD_FORMAT, UPDATE_METHOD, Failure
 from ._vllm_check import LayoutCheck
 from ._vllm_directory import logger
@@ -100,7 +101,7 @@ def _reload(worker: Any, path: str | None, vllm_reload: Callable[..., None]) -> 
             _set_source(worker.model_config, path)
         try:
             # After an error, the other ranks wait in a broadcast until the stream is closed.
-            with loader.ranks, contextlib.closing(tensors):
+            with logged_load(step_config.model, logger), loader.ranks, contextlib.closing(tensors):
                 vllm_reload(worker, weights_iterator=tensors)
         except Exception as raised:
             error = raised

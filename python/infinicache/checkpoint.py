@@ -32,6 +32,7 @@ from ._bucket_origin import for_load
 from ._client import Client, or_default, run_batch, wait
 from ._fallback import FailoverClient
 from ._group import Group
+from ._load_log import logged_load
 from ._native import Operation, parse_step
 from ._steps import METADATA, LatestUnknownError, Steps, StepSave, check_keep
 from ._stream import fill_together
@@ -293,9 +294,10 @@ class Reader(FileSystemReader):
         return plans
 
     def read_data(self, plan: LoadPlan, planner: LoadPlanner) -> Future[None]:
-        with Group(self._group) as ranks:
-            others = self._read_items(plan.items, planner, ranks)
-        return super().read_data(dataclasses.replace(plan, items=others), planner)
+        with logged_load(self.path):
+            with Group(self._group) as ranks:
+                others = self._read_items(plan.items, planner, ranks)
+            return super().read_data(dataclasses.replace(plan, items=others), planner)
 
     def _read_items(self, items: list[ReadItem], planner: LoadPlanner, ranks: Group) -> list[ReadItem]:
         """Returns the items that are left to the base class."""

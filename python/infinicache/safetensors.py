@@ -15,6 +15,7 @@ from ._client import Client, or_default
 from ._dtensor import local_reads, local_tensor
 from ._follower import Follower
 from ._group import Group
+from ._load_log import logged_load
 from ._model import Model, Select, agree
 from ._model_writer import write
 from ._stream import fill_together
@@ -41,7 +42,7 @@ def load(
 
     All ranks of `group` must make the call, each with its own `select`. What several of them want is read once.
     """
-    with Group(group) as ranks:
+    with logged_load(path), Group(group) as ranks:
         return Model.open(path, variant, client, ranks).load(select)
 
 
@@ -59,7 +60,7 @@ def load_into(
     Before any tensor changes, raises KeyError if one is not in the model and no part of one that is, and ValueError
     if its shape differs. Other tensors of the model are not read. Of a DTensor, only this rank's shard is.
     """
-    with Group(group) as ranks:
+    with logged_load(path), Group(group) as ranks:
         _check_mapping(tensors)
         model = Model.open(path, variant, client, ranks)
         stored = [name for name in tensors if name in model.tensors]
@@ -85,7 +86,7 @@ def iterate(
 
     It reads up to 128 MiB ahead. Each tensor is in new memory on `device`. `progress` shows a bar, and requires tqdm.
     """
-    with Group(group, torch.device(device)) as ranks:
+    with logged_load(path), Group(group, torch.device(device)) as ranks:
         yield from Model.open(path, variant, client, ranks).iterate(select, torch.device(device), progress)
 
 

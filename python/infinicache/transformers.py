@@ -15,6 +15,7 @@ from ._base import strip_scheme
 from ._client import Client, or_default
 from ._group import Group
 from ._lazy_directory import LazyDirectory
+from ._load_log import logged_load
 from ._model import agree
 from ._pretrained_loader import Load, is_model_class, with_usual_name
 from ._settings import is_hub_url
@@ -73,7 +74,7 @@ def from_pretrained(
             directory.memory.close()
             raise
 
-    with Group(group) as ranks:
+    with logged_load(path), Group(group) as ranks:
         snapshots = Snapshots(client, path, ranks, variant)
         return retry_if_replaced(load)
 

@@ -112,6 +112,7 @@ mod overwrites;
 mod pages;
 mod pausing_relay;
 mod pieces;
+mod read_sources;
 mod redis_changes;
 mod redis_cli;
 mod redis_expiry;

@@ -3,6 +3,7 @@
 import errno
 import json
 import random
+import re
 from typing import Any
 
 import boto3
@@ -13,8 +14,8 @@ from harness import TOOLS, Minio, recipe
 from safetensors import SafetensorError
 from samples import assert_same, assorted, mutations
 
-from infinicache import Client, ObjectInfo, _safetensors_header, _tensors
-from infinicache.safetensors import load, load_into
+from infinicache import Client, ObjectInfo, _safetensors_header, _tensors, fetch_directory
+from infinicache.safetensors import iterate, load, load_into
 
 MODEL = TOOLS / "model/model.safetensors"
 
@@ -45,6 +46,22 @@ def test_sharded_model(client: Client, path: str, monkeypatch: pytest.MonkeyPatc
         client.put(index, json.dumps({"weight_map": {**shards, "extra": shard_name}}).encode())
         with pytest.raises(error):
             load(index)
+
+
+def test_each_load_logs_one_line(client: Client, path: str, caplog: pytest.LogCaptureFixture) -> None:
+    tensors = {"weight": torch.zeros(3 << 20)}
+    name = f"{path}/model.safetensors"
+    client.put(name, reference.save(tensors))
+    caplog.set_level("INFO", "infinicache")
+    load(name, client=client)
+    load_into(name, tensors, client=client)
+    list(iterate(name, client=client))
+    fetch_directory(path, client=client).close()
+    with pytest.raises(FileNotFoundError):
+        load(f"{path}/absent.safetensors", client=client)
+    assert len(caplog.messages) == 4
+    for line in caplog.messages:
+        assert re.match(rf"Loaded '{path}.*': 12\.\d MiB in .*; 100% from memory; waited mostly for ", line)
 
 
 def test_dtypes_and_long_header(client: Client, path: str) -> None:

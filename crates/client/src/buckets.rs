@@ -5,7 +5,7 @@
 //! - `handle`: the public handles, and the operations that transfer no object;
 //! - `options` and `object_info`: their arguments and results;
 //! - `read`: reads ranges of one version; `windows`: groups the ranges into requests;
-//! - `locations`: remembers where the ranges of a planned read are;
+//! - `locations`: remembers where the ranges of a planned read are; `direct_reads`: reports how far it got;
 //! - `writer`: splits an object into parts; `upload`: stores one object or part;
 //! - `batch`: transfers many objects at once;
 //! - `origin`: waits for the cache's transfers to and from an origin;
@@ -14,6 +14,7 @@
 //! - `gateways`: the connection pool; `endpoint`: its addresses; `retry`: when to send again.
 
 pub(crate) mod batch;
+mod direct_reads;
 mod documents;
 mod endpoint;
 mod gateways;

@@ -2,8 +2,19 @@
 //!
 //! Cut the files into requests, and run [`WINDOW`] of them at a time in the [`order`] of this module,
 //! each with its file's [`ObjectReader`](crate::ObjectReader). The Python package loads models this way.
+//!
+//! A [`Meter`] tells where the bytes of a load came from, and what it waited for.
+
+pub(crate) mod meter;
+mod scheduling;
+pub(crate) mod summary;
 
 use infinicache_host::random;
+
+pub use self::{
+    meter::{Measurement, Meter},
+    summary::Summary,
+};
 
 /// The size of a request whose bytes go directly to their destination.
 pub const REQUEST_BYTES: usize = 128 << 20;

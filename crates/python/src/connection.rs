@@ -14,6 +14,7 @@ use tokio::time;
 use crate::{
     many::{Objects, unless_missing},
     memory::Exports,
+    meter::meter,
     operation::Operation,
     outcome::{Failure, Outcome, Output, describe},
     runtime::{ProcessLocal, runtime},
@@ -83,7 +84,7 @@ impl Connection {
         let create = || {
             let runtime = runtime(py)?;
             let _entered = runtime.enter();
-            let mut client = self.options.clone().build(&self.servers);
+            let mut client = self.options.clone().meter(&meter(py)?).build(&self.servers);
             if let Some((url, token)) = &self.mirror {
                 client = client.and_then(|cache| cache.mirror(url.as_deref(), token.as_deref()));
             }

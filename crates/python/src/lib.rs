@@ -7,7 +7,7 @@
 //! - `memory`: access to Python's buffers;
 //! - `saves`: the rules of a save;
 //! - `outcome`: results and errors, and their Python forms;
-//! - `slow_path`: the warning about unreachable nodes;
+//! - `slow_path`: the warning about unreachable nodes; `meter`: the summary of a load;
 //! - `operation`: a running request, which Python waits for or cancels;
 //! - `completions`: wakes an asyncio loop when operations end;
 //! - `source`: the operations of a directory; `files`: its files in memory;
@@ -22,6 +22,7 @@ mod connection;
 mod files;
 mod many;
 mod memory;
+mod meter;
 mod operation;
 mod outcome;
 mod runtime;
@@ -48,6 +49,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<connection::Connection>()?;
     module.add_class::<connection::Reader>()?;
     module.add_class::<connection::Upload>()?;
+    module.add_class::<meter::Measurement>()?;
     module.add_class::<operation::Operation>()?;
     module.add_class::<source::OriginRequest>()?;
     module.add_class::<source::Source>()?;

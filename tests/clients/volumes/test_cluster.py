@@ -101,6 +101,7 @@ class InCluster(VolumeCase):
             self.state_of(volumes["staying"])
         release.set()
         self.assert_same(volumes["staying"].publish().read(), random_model("staying"))
+        until(lambda: has_event("staying", '"hf://acme/staying": 9.0 MiB in '), "an event describes the load")
 
     def test_startup_taint_goes_after_the_registration(self):
         ours, theirs, late = ({"key": key, "effect": "NoSchedule"} for key in ("example.com/wait", "gpu", "late"))

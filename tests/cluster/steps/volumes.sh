@@ -112,6 +112,7 @@ hosts_fetch_once() {
     for host; do
         target "bytes into $host, for 4 pods" \
             "$(share_of $(($(plugin_traffic "$host") - ${traffic_before[$host]})) "$size")" 1.05 "times the model"
+        has_event "$host-1" '^"hf://acme/large": .* waited mostly for' || fail "no event describes the load"
         expect "fills through a proxy" "$(plugin_metric "$host" indirect_fills_total)" -eq 0
         expect "the files on $host" "$(digest_in "$host-4")" = "$expected"
     done

@@ -2,6 +2,7 @@
 
 import dataclasses
 import functools
+import re
 import subprocess
 import sys
 import tempfile
@@ -61,6 +62,7 @@ def test_ranks_share_a_model_in_a_bucket(own_cache: Cache, flags: str, copies: f
 def test_gated_model_behind_the_mirror(mirror: Mirror, capfd: Any) -> None:
     mirror.hub.add("acme/chat", chat_model(), access="gated", readers=["reader"])
     assert serve("acme/chat", "--load-format infinicache", HF_TOKEN=mirror.hub.token("reader")) == from_directory()
+    assert re.search("Loaded 'hf://acme/chat.*% from the origin; waited mostly for ", "".join(capfd.readouterr()))
     with pytest.raises(AssertionError):
         serve("acme/chat", "--load-format infinicache")
     assert "requires your own HF_TOKEN" in "".join(capfd.readouterr())

@@ -30,6 +30,10 @@ use super::{
 };
 use crate::{
     error::{Error, ErrorKind},
+    load::{
+        meter::{Arrival, Way},
+        summary::Cause,
+    },
     tasks::in_task,
 };
 
@@ -294,6 +298,7 @@ impl Bucket {
         if count == 1 || is_for_mirror || is_paused {
             return Vec::new();
         }
+        let mut waiting = gateways.options.wait_for(Cause::Lookups);
         let (error, is_sent) = match gateways.connect(&mut Retry::new(Duration::ZERO)).await {
             Ok(connection) => {
                 let exchange = async {
@@ -320,7 +325,12 @@ impl Bucket {
                     Ok(replies)
                 };
                 match exchange.await {
-                    Ok(replies) => return replies.iter().map(|it| self.parse_reply(it)).collect(),
+                    Ok(replies) => {
+                        let attempts =
+                            Vec::from_iter(replies.iter().map(|it| self.parse_reply(it)));
+                        waiting.received(&arrivals(&attempts));
+                        return attempts;
+                    }
                     Err(error) => (error, true),
                 }
             }
@@ -440,6 +450,15 @@ pub(crate) fn pack<T>(items: impl Iterator<Item = T>, size: impl Fn(&T) -> usize
         }
     }
     batches
+}
+
+/// Describes the objects that a batch has read.
+fn arrivals(attempts: &[Attempt<Reply>]) -> Vec<Arrival> {
+    let replies = attempts.iter().flatten().flatten();
+    let contents = replies.filter(|(_, body)| !body.is_empty());
+    let describe =
+        |(headers, body): &Reply| Arrival::of_response(headers, body.len() as u64, Way::Http);
+    contents.map(describe).collect()
 }
 
 fn require_etag(etag: Option<String>) -> Result<String, Error> {

@@ -50,6 +50,7 @@ use crate::{
         site::Site,
     },
     error::{Error, ErrorKind},
+    load::summary::Cause,
 };
 
 /// The maximum number of concurrent requests.
@@ -150,6 +151,7 @@ impl Gateways {
     /// Sends a request that changes nothing, with retries. Returns its headers and its document.
     #[boxed]
     pub(super) async fn query(&self, request: &Request) -> Result<(HeaderMap, Bytes), Error> {
+        let _waiting = self.options.wait_for(Cause::Lookups);
         let mut retry = self.retry();
         loop {
             match self.connect(&mut retry).await?.exchange(request).await {
@@ -314,7 +316,7 @@ impl Gateways {
 }
 
 impl Checkout<'_> {
-    async fn exchange(self, request: &Request) -> Result<(HeaderMap, Bytes), Error> {
+    pub(super) async fn exchange(self, request: &Request) -> Result<(HeaderMap, Bytes), Error> {
         let mut response = self.send(request).await?.check().await?;
         let body = response.rest().await?;
         Ok((response.headers, body))

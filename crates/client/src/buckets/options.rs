@@ -10,6 +10,10 @@ use super::retry::Retry;
 use crate::{
     address::variables::{HUB_ENDPOINT, MIRROR_URL, Variables},
     error::{Error, ErrorKind},
+    load::{
+        meter::{Meter, Waiting},
+        summary::Cause,
+    },
 };
 
 /// Options for a [`BucketClient`](crate::BucketClient).
@@ -35,6 +39,7 @@ pub struct BucketOptions {
     pub(crate) follows_servers: bool,
     pub(super) node_port: Option<u16>,
     pub(crate) cache_name: Option<String>,
+    meter: Option<Meter>,
 }
 
 /// An S3 access key. `Debug` omits its secret.
@@ -81,6 +86,7 @@ impl Default for BucketOptions {
             follows_servers: true,
             node_port: None,
             cache_name: None,
+            meter: None,
         }
     }
 }
@@ -224,6 +230,17 @@ impl BucketOptions {
     ) -> Self {
         self.on_rate_limit = WaitObserver::new(report);
         self
+    }
+
+    /// Makes `meter` record the client's reads, including those of its mirror.
+    pub fn meter(mut self, meter: &Meter) -> Self {
+        self.meter = Some(meter.clone());
+        self
+    }
+
+    /// Begins a wait for `cause`, which the meter records if there is one.
+    pub(crate) fn wait_for(&self, cause: Cause) -> Waiting {
+        Waiting::begin(self.meter.as_ref(), cause)
     }
 
     /// Returns the retries of a new request.

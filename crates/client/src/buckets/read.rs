@@ -6,6 +6,7 @@
 use std::{
     ops::{Range, RangeBounds},
     sync::Arc,
+    time::Instant,
 };
 
 use bytes::Bytes;
@@ -16,6 +17,7 @@ use infinicache_host::{boxed, clock, task};
 use infinicache_remote::try_allocate;
 use infinicache_wire::{
     control::StoredExtent,
+    read_sources::{ReadSource, WILL_REPORT_HEADER},
     s3_direct::{LOCATE_UNTIL, LOCATED, PARAMETER, WILL_READ},
     transfers::encode_ranges,
 };
@@ -24,6 +26,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
 
 use super::{
+    direct_reads::DirectReads,
     handle::Bucket,
     locations::Locations,
     object_info::ObjectInfo,
@@ -34,6 +37,10 @@ use super::{
 use crate::{
     error::{Error, ErrorKind},
     get::half_open,
+    load::{
+        meter::{Arrival, Waiting, Way},
+        summary::Cause,
+    },
 };
 
 /// The number of windows that one read requests concurrently.
@@ -152,7 +159,13 @@ impl Bucket {
             etag: etag.to_owned(),
             _announcing: self.announce(key, etag, locations.planned(), info.clone()),
             info,
-            locations,
+            plan: Plan {
+                locations,
+                direct_reads: DirectReads::new(
+                    self.gateways.clone(),
+                    self.path(key).unwrap_or_default(),
+                ),
+            },
         }
     }
 
@@ -200,9 +213,17 @@ impl Bucket {
     ) -> Result<(Read<'a>, Option<Response>), Error> {
         let mut first = None;
         if !range.is_empty() {
+            let mut waiting = self.gateways.options.wait_for(Cause::Lookups);
             first = self
-                .request_range(key, etag, range, Some(0), &mut self.gateways.retry())
+                .request_range(key, etag, range, Locate::Range, &mut self.gateways.retry())
                 .await?;
+            // A response with bytes begins only once the first of them are there.
+            if let Some(response) = first
+                .as_ref()
+                .filter(|it| !it.headers.contains_key(LOCATED))
+            {
+                waiting.received(&[Arrival::of_response(&response.headers, 0, Way::Http)]);
+            }
         }
         let info = match &first {
             Some(response) => ObjectInfo::from_headers(key, &response.headers)?,
@@ -211,32 +232,32 @@ impl Bucket {
         let read = Read {
             bucket: self,
             info,
-            locations: None,
+            plan: None,
             direct_permits: Semaphore::new(CONCURRENT_DIRECT),
         };
         Ok((read, first))
     }
 
-    /// Requests a range that is not empty. Returns `None` if the object ends before it. With
-    /// `locate_until`, the response may have extents instead of bytes, up to that offset if it is further.
+    /// Requests a range that is not empty. Returns `None` if the object ends before it.
     async fn request_range(
         &self,
         key: &str,
         etag: Option<&str>,
         range: Range<u64>,
-        locate_until: Option<u64>,
+        locate: Locate,
         retry: &mut Retry,
     ) -> Result<Option<Response>, Error> {
         let range = format!("bytes={}-{}", range.start, range.end - 1);
         let mut request = self
             .read_request(Method::GET, key, etag)?
             .header("range", range);
-        if let Some(until) = locate_until
-            && self.gateways.usable_nodes().is_some()
-        {
+        if locate != Locate::No && self.gateways.usable_nodes().is_some() {
             request = request.parameter(PARAMETER, 1);
-            if until > 0 {
-                request = request.header(LOCATE_UNTIL, until.to_string());
+            if let Locate::Planned { until } = locate {
+                request = request.header(WILL_REPORT_HEADER, "1");
+                if until > 0 {
+                    request = request.header(LOCATE_UNTIL, until.to_string());
+                }
             }
         }
         loop {
@@ -253,6 +274,18 @@ impl Bucket {
             }
         }
     }
+}
+
+/// Whether a response may have extents instead of bytes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Locate {
+    No,
+    /// Those of the range, which then count as read.
+    Range,
+    /// Also those up to the offset `until`. The client reports what it reads of them.
+    Planned {
+        until: u64,
+    },
 }
 
 /// Returns the final error, unless the object was replaced and the read may start again.
@@ -276,7 +309,14 @@ pub struct ObjectReader {
     etag: String,
     info: Arc<OnceCell<ObjectInfo>>,
     _announcing: Option<AbortOnDropHandle<()>>,
+    plan: Plan,
+}
+
+/// The state that the reads of an [`ObjectReader`] share.
+#[derive(Debug)]
+struct Plan {
     locations: Locations,
+    direct_reads: DirectReads,
 }
 
 impl ObjectReader {
@@ -298,7 +338,7 @@ impl ObjectReader {
         let read = Read {
             bucket: &self.bucket,
             info: self.info.get_or_try_init(stat).await?.clone(),
-            locations: Some(&self.locations),
+            plan: Some(&self.plan),
             direct_permits: Semaphore::new(CONCURRENT_DIRECT),
         };
         read.finish(windows::plan(ranges), None).await
@@ -306,7 +346,14 @@ impl ObjectReader {
 
     /// Returns whether any bytes have come from the gateway instead of the nodes.
     pub(crate) fn has_used_gateway(&self) -> bool {
-        self.locations.has_been_cold()
+        self.plan.locations.has_been_cold()
+    }
+
+    /// Reports the reads now, because the process may exit before a report in the background is sent.
+    pub(crate) async fn send_report(&self) {
+        if let Some(report) = self.plan.direct_reads.take_report() {
+            report.await;
+        }
     }
 }
 
@@ -323,7 +370,7 @@ struct Read<'a> {
     bucket: &'a Bucket,
     info: ObjectInfo,
     direct_permits: Semaphore,
-    locations: Option<&'a Locations>,
+    plan: Option<&'a Plan>,
 }
 
 impl Supply {
@@ -341,6 +388,10 @@ impl Supply {
 }
 
 impl Read<'_> {
+    fn locations(&self) -> Option<&Locations> {
+        self.plan.map(|plan| &plan.locations)
+    }
+
     /// Fills `windows`, for the first of which there may be a response already.
     fn finish<'a>(
         self,
@@ -366,7 +417,9 @@ impl Read<'_> {
         let gateways = &self.bucket.gateways;
         let mut retry = gateways.retry();
         let mut is_direct = true;
+        let mut waiting = gateways.options.wait_for(Cause::Lookups);
         while !window.rest.is_empty() {
+            let began = clock::now();
             let rest = window.rest.clone();
             let supply = match first.take() {
                 Some(response) => Supply::of(response, true).await,
@@ -374,12 +427,23 @@ impl Read<'_> {
             };
             let may_be_stale = matches!(supply, Supply::Remembered(_));
             let failure = match supply {
-                Supply::Body(response) => self.read_body(&mut window, *response).await.err(),
+                Supply::Body(response) => {
+                    let is_detour = gateways.nodes.as_ref().is_some_and(|nodes| {
+                        nodes.were_unreachable() && (!is_direct || !nodes.wants_routes())
+                    });
+                    let way = if is_detour { Way::Detour } else { Way::Http };
+                    self.read_body(&mut window, *response, way, &mut waiting)
+                        .await
+                        .err()
+                }
                 Supply::Remembered(extents) | Supply::Located(extents) => {
-                    let failure = self.read_nodes(&mut window, extents).await.err();
+                    let failure = self
+                        .read_nodes(&mut window, extents, began, &mut waiting)
+                        .await
+                        .err();
                     if failure.is_some() || window.rest == rest {
                         debug!(?failure, "direct read failed");
-                        self.locations.inspect(|locations| locations.clear());
+                        self.locations().inspect(|locations| locations.clear());
                     }
                     // The gateway would only add to the load of a busy node.
                     let overload = failure.filter(|error| {
@@ -409,7 +473,7 @@ impl Read<'_> {
     ) -> Result<Supply, Error> {
         let mut permit = None;
         let mut until = 0;
-        if let Some(locations) = self.locations
+        if let Some(locations) = self.locations()
             && is_direct
         {
             match locations.find(range).await {
@@ -422,19 +486,18 @@ impl Read<'_> {
             }
         }
         let ObjectInfo { key, etag, .. } = &self.info;
+        let locate = match self.plan {
+            _ if !is_direct => Locate::No,
+            Some(_) => Locate::Planned { until },
+            None => Locate::Range,
+        };
         let response = self
             .bucket
-            .request_range(
-                key,
-                Some(etag),
-                range.clone(),
-                is_direct.then_some(until),
-                retry,
-            )
+            .request_range(key, Some(etag), range.clone(), locate, retry)
             .await?;
         let response = response.ok_or_else(|| Error::invalid_response("the size has changed"))?;
         let supply = Supply::of(response, is_direct).await;
-        match (self.locations, &supply) {
+        match (self.locations(), &supply) {
             (Some(locations), Supply::Located(extents)) => {
                 locations.record(range.start..until, extents);
             }
@@ -445,14 +508,19 @@ impl Read<'_> {
         Ok(supply)
     }
 
-    /// Reads the start of `window` from `extents`.
+    /// Reads the start of `window` from `extents`, for which it `began` to look then.
     async fn read_nodes(
         &self,
         window: &mut Window<'_>,
         extents: Vec<StoredExtent>,
+        mut began: Instant,
+        waiting: &mut Waiting,
     ) -> Result<(), Error> {
         let gateways = &self.bucket.gateways;
+        let queued = clock::now();
         let _permit = self.direct_permits.acquire().await;
+        // The wait for this read's other windows is no latency of the cache.
+        began += clock::now() - queued;
         for StoredExtent {
             range, mut located, ..
         } in extents
@@ -471,10 +539,26 @@ impl Read<'_> {
             };
             let end = range.end.min(window.rest.end);
             let buffers = window.buffers_until(end, range.start);
+            let source = ReadSource::of_level(located.level);
+            let fetched_micros = located.fetched().map(|version| version.counter);
             let reading = nodes.read(located, buffers, gateways.options.deadline);
-            reading.await.map_err(Error::from_engine)?;
-            gateways.read_totals.lock().from_nodes += end - window.rest.start;
+            let times = reading.await.map_err(Error::from_engine)?;
+            let bytes = end - window.rest.start;
             window.rest.start = end;
+
+            gateways.read_totals.lock().from_nodes += bytes;
+            waiting.count_replies(source, &times);
+            waiting.received(&[Arrival {
+                bytes,
+                source: Some(source),
+                fetched_micros,
+                way: Way::FromNodes,
+            }]);
+            if let Some(plan) = self.plan {
+                plan.direct_reads
+                    .add(source, bytes, began, times.first_reply.unwrap_or(began));
+            }
+            began = clock::now();
         }
         Ok(())
     }
@@ -483,6 +567,8 @@ impl Read<'_> {
         &self,
         window: &mut Window<'_>,
         mut response: Response,
+        way: Way,
+        waiting: &mut Waiting,
     ) -> Result<(), Error> {
         let Range { start, end } = window.rest;
         let expected = format!("bytes {start}-{}/{}", end - 1, self.info.size);
@@ -491,8 +577,11 @@ impl Read<'_> {
             .get("content-range")
             .is_some_and(|it| *it == expected)
         {
+            let mut arrival = Arrival::of_response(&response.headers, 0, way);
             while let Some(piece) = response.next().await? {
-                self.bucket.gateways.read_totals.lock().through_gateway += piece.len() as u64;
+                arrival.bytes = piece.len() as u64;
+                self.bucket.gateways.read_totals.lock().through_gateway += arrival.bytes;
+                waiting.received(&[arrival]);
                 window.fill(&piece);
             }
         }

@@ -38,7 +38,7 @@ use crate::{
         read::ObjectReader,
     },
     error::{Error, ErrorKind},
-    load,
+    load::{self, summary::Cause},
     tasks::{blocking, in_task},
 };
 
@@ -271,6 +271,7 @@ impl Fill {
 
     /// Writes whole files.
     async fn write_files(self: Arc<Self>, files: Vec<(FileEntry, Bytes)>) -> Result<(), Error> {
+        let _waiting = self.source.wait_for(Cause::Files);
         // A separate step, because after a cancellation the paths may belong to another fill.
         let fill = self.clone();
         let opening = blocking(move || {
@@ -349,6 +350,7 @@ impl Fill {
         let Target::Workspace(workspace) = &self.target else {
             return Ok(());
         };
+        let _waiting = self.source.wait_for(Cause::Files);
         let shares = entries.chunks(entries.len().div_ceil(CONCURRENT_SYNCS));
         let syncs = Vec::from_iter(shares.map(|share| {
             let (workspace, share) = (workspace.clone(), share.to_vec());
@@ -408,6 +410,9 @@ impl Transfer {
             .try_collect::<()>();
         copies.boxed().await?;
         drop(permit);
+        if let Some(reader) = &transfer.reader {
+            reader.send_report().await;
+        }
         if let Some(workspace) = fill.target.keeper_of_checksum(&transfer.entry) {
             workspace.set_checksum(&transfer.entry, transfer.checksum.load(Relaxed));
         }
@@ -430,6 +435,7 @@ impl Transfer {
         #[allow(unsafe_code, reason = "saves a copy")]
         let reading = unsafe { crate::receive_in_place(self.read(offset, &mut buffer[..length])) };
         reading.await?;
+        let _waiting = fill.source.wait_for(Cause::Files);
         // Outside the lock of the file, so that this overlaps with the write of another piece.
         if fill.target.keeper_of_checksum(&self.entry).is_some() {
             let checksum = digest::checksum(offset, &buffer[..length]);
@@ -501,6 +507,7 @@ impl Transfer {
         };
         let transfer = self.clone();
         let expected = expected.clone();
+        let _waiting = self.fill.source.wait_for(Cause::Files);
         let hashing = blocking(move || {
             let FileEntry { name, size, .. } = &transfer.entry;
             digest::matches(&transfer.file, *size, &expected).map_err(cannot("read", name))

@@ -10,6 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use infinicache_wire::read_sources::ReadSource;
 
 use super::{
     hub::Hub,
@@ -23,6 +24,10 @@ use super::{
 use crate::{
     buckets::handle::{Bucket, BucketClient},
     error::{Error, ErrorKind},
+    load::{
+        meter::{Arrival, Waiting, Way},
+        summary::Cause,
+    },
 };
 
 /// A hub's repository or a bucket's prefix, for one load. Once it has turned to its fallback, it stays there.
@@ -145,6 +150,7 @@ impl Source {
         range: Range<u64>,
     ) -> Result<Bytes, Error> {
         let length = range.end.saturating_sub(range.start);
+        let mut waiting = self.wait_for(Cause::Source(ReadSource::Origin));
         let result = match self.place() {
             _ if length == 0 => Ok(Bytes::new()),
             Place::Hub {
@@ -161,10 +167,22 @@ impl Source {
             _ => unreachable!("a source without a fallback never turns to it"),
         };
         match result {
-            Ok(bytes) if bytes.len() as u64 == length => Ok(bytes),
+            Ok(bytes) if bytes.len() as u64 == length => {
+                waiting.received(&[Arrival {
+                    bytes: length,
+                    source: Some(ReadSource::Origin),
+                    fetched_micros: None,
+                    way: Way::Http,
+                }]);
+                Ok(bytes)
+            }
             Ok(_) => Err(self.changed(file)),
             Err(error) => Err(self.about(file, error)),
         }
+    }
+
+    pub(super) fn wait_for(&self, cause: Cause) -> Waiting {
+        self.shared.client.options().wait_for(cause)
     }
 
     pub(super) fn place(&self) -> &Place {

@@ -13,7 +13,7 @@ use hyper_util::{
 use infinicache_host::{boxed, task};
 use infinicache_hub::{FileInfo, HubError, Response, Transport};
 use infinicache_socket::{Keepalive, Stream, maybe_tls::plain, tls::TlsClient};
-use infinicache_wire::ports::FOR_CACHE_HEADER;
+use infinicache_wire::{ports::FOR_CACHE_HEADER, read_sources::ReadSource};
 use parking_lot::Mutex;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -26,6 +26,7 @@ use crate::{
     address::probe::{Api, Server, USER_AGENT, tls_client},
     buckets::handle::BucketClient,
     error::{Error, ErrorKind},
+    load::summary::Cause,
 };
 
 const MAX_REDIRECTS: usize = 10;
@@ -159,6 +160,10 @@ impl Web {
         range: Option<&str>,
         stop: Stop,
     ) -> Result<Fetched, Error> {
+        let _waiting = self.cache.options().wait_for(match self.role {
+            Role::Mirror => Cause::Lookups,
+            Role::Hub => Cause::Source(ReadSource::Origin),
+        });
         let mut retry = self.cache.options().retry();
         loop {
             let error = match Box::pin(self.follow(&method, url.clone(), range, stop)).await {

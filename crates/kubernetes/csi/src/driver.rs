@@ -125,10 +125,15 @@ impl Driver {
             let progress = progress.clone();
             async move {
                 let describe = || progress.describe(&volume.selection.source);
-                tokio::select! {
+                let load = progress.meter.start();
+                let prepared = tokio::select! {
                     result = preparer.prepare(&volume, previous, &progress) => result,
                     failure = events.follow(&volume, describe) => Err(failure),
+                }?;
+                if let Prepared::New { hold, .. } = &prepared {
+                    events.report_load(&volume, hold.progress().1, &load.summary());
                 }
+                Ok(prepared)
             }
         });
         Preparation {

@@ -1,9 +1,11 @@
-//! Shows the progress of a volume as an event of its pod, and notices when that pod is deleted.
+//! Shows the progress and the result of a volume as events of its pod, and notices when that pod is deleted.
 //!
 //! An error of the call would become an event too, but the kubelet doubles its pause after each.
 
 use std::{future::pending, time::Duration};
 
+use infinicache_client::load::Summary;
+use infinicache_daemon::units::format_size;
 use k8s_openapi::{
     api::core::v1::{Event, Pod},
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time},
@@ -13,9 +15,9 @@ use kube::{
     Api, Client,
     api::{GetParams, Patch, PatchParams},
 };
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time;
-use tracing::debug;
+use tracing::{debug, info};
 
 use crate::{
     caches::ask,
@@ -25,7 +27,7 @@ use crate::{
     volumes::id_of,
 };
 
-/// A volume that is ready by then gets no event.
+/// A volume that is ready by then gets no event about its progress.
 const FIRST_REPORT: Duration = Duration::from_secs(3);
 
 /// While 1,024 pods wait, the API server answers 200 reads a second from its memory, and gets 70 writes.
@@ -51,36 +53,13 @@ impl PodEvents {
             return pending().await;
         };
         let pod = &volume.pod;
-        let name = format!("infinicache-{}", &id_of(&volume.target)[..32]);
         let started = Time(Timestamp::now());
         time::sleep(FIRST_REPORT).await;
         let mut count = 0;
         loop {
             count += 1;
-            let event = Patch::Apply(json!({
-                "apiVersion": "v1",
-                "kind": "Event",
-                "metadata": { "name": name },
-                "involvedObject": {
-                    "apiVersion": "v1",
-                    "kind": "Pod",
-                    "namespace": pod.namespace,
-                    "name": pod.name,
-                    "uid": pod.uid,
-                },
-                "source": { "component": DRIVER, "host": self.host },
-                "type": "Normal",
-                "reason": "Fetching",
-                "message": one_line(&describe()),
-                "count": count,
-                "firstTimestamp": started,
-                "lastTimestamp": Time(Timestamp::now()),
-            }));
-            let events = Api::<Event>::namespaced(api.clone(), &pod.namespace);
-            let options = PatchParams::apply(DRIVER).force();
-            if let Err(error) = ask(events.patch(&name, &options, &event)).await {
-                debug!(%error, "cannot write an event");
-            }
+            let event = self.event(volume, "Fetching", &describe(), count, &started);
+            write(api.clone(), event).await;
             for _ in 0..CHECKS_PER_REPORT {
                 if is_deleted(api, pod).await {
                     return Failure::Missing("the pod has been deleted".into());
@@ -88,6 +67,70 @@ impl PodEvents {
                 time::sleep(CHECK_INTERVAL).await;
             }
         }
+    }
+
+    /// Logs how the `size` bytes of a volume were fetched, and tells its pod in the background.
+    pub(crate) fn report_load(&self, volume: &VolumeRequest, size: u64, load: &Summary) {
+        let mut message = format!("{:?}: {load}", volume.selection.source);
+        if load.bytes() < size {
+            let shared = format_size(size - load.bytes());
+            message += &format!("; {shared} were on this host, or were fetched for other volumes");
+        }
+        info!(
+            event = "fetched",
+            namespace = volume.pod.namespace,
+            pod = volume.pod.name,
+            summary = message,
+            "fetched a volume"
+        );
+        if let Some(api) = &self.api {
+            let event = self.event(volume, "Fetched", &message, 1, &Time(Timestamp::now()));
+            tokio::spawn(write(api.clone(), event));
+        }
+    }
+
+    /// Returns the event of a volume for `reason`, which replaces any earlier one for that reason.
+    fn event(
+        &self,
+        volume: &VolumeRequest,
+        reason: &str,
+        message: &str,
+        count: u32,
+        started: &Time,
+    ) -> Value {
+        let pod = &volume.pod;
+        let id = &id_of(&volume.target)[..32];
+        json!({
+            "apiVersion": "v1",
+            "kind": "Event",
+            "metadata": {
+                "name": format!("infinicache-{id}-{}", reason.to_lowercase()),
+                "namespace": pod.namespace,
+            },
+            "involvedObject": {
+                "apiVersion": "v1",
+                "kind": "Pod",
+                "namespace": pod.namespace,
+                "name": pod.name,
+                "uid": pod.uid,
+            },
+            "source": { "component": DRIVER, "host": self.host },
+            "type": "Normal",
+            "reason": reason,
+            "message": one_line(message),
+            "count": count,
+            "firstTimestamp": started,
+            "lastTimestamp": Time(Timestamp::now()),
+        })
+    }
+}
+
+async fn write(api: Client, event: Value) {
+    let field = |name| event["metadata"][name].as_str().unwrap_or_default();
+    let events = Api::<Event>::namespaced(api, field("namespace"));
+    let options = PatchParams::apply(DRIVER).force();
+    if let Err(error) = ask(events.patch(field("name"), &options, &Patch::Apply(&event))).await {
+        debug!(%error, "cannot write an event");
     }
 }
 

@@ -18,6 +18,7 @@ use std::{
 use infinicache_client::{
     BucketClient, BucketOptions, ErrorKind, ListOptions, Name,
     directory::{DirectoryOptions, Event, Manifest, Source},
+    load::Meter,
 };
 use infinicache_daemon::units::format_size;
 use infinicache_host::backoff::Backoff;
@@ -84,6 +85,8 @@ pub(crate) struct FillProgress {
     is_queued: AtomicBool,
     /// The end of the hub's latest rate limit.
     limited_until: watch::Sender<Option<Instant>>,
+    /// The meter of the volume's client.
+    pub(crate) meter: Meter,
 }
 
 impl FillProgress {
@@ -140,9 +143,11 @@ impl Preparer {
         progress: &FillProgress,
     ) -> Result<Prepared, Failure> {
         let limited_until = progress.limited_until.clone();
-        let options = BucketOptions::default().on_rate_limit(move |_, wait| {
-            limited_until.send_replace(Some(Instant::now() + wait));
-        });
+        let options = BucketOptions::default()
+            .meter(&progress.meter)
+            .on_rate_limit(move |_, wait| {
+                limited_until.send_replace(Some(Instant::now() + wait));
+            });
         let cache = self.caches.permit(volume, options).await?;
         // Another cache cannot authorize the files of the first.
         let previous = previous.filter(|previous| previous.cache == cache.identity);
