@@ -20,6 +20,7 @@ use clap::Args;
 use hyper::header::HeaderValue;
 use infinicache_client::{
     BucketClient, BucketOptions, Client, ClientOptions, ErrorKind, directory::DirectoryOptions,
+    load::Meter,
 };
 use infinicache_daemon::{parse_duration, read_secret_file};
 use infinicache_engine::Error;
@@ -30,11 +31,16 @@ use infinicache_remote::{Address, Login, ProxySet};
 use infinicache_wire::LinkEncryption;
 
 pub use self::runtime::run_unconnected;
+#[cfg(feature = "kubernetes")]
+pub use self::runtime::stop;
 use self::{
     runtime::run,
     server::{DEFAULT_SERVER, Server},
 };
 use crate::exit::{self, ExitReason};
+
+/// The meter of all clients of buckets and mirrors in this process.
+pub static METER: LazyLock<Meter> = LazyLock::new(Meter::default);
 
 /// Buffer memory for values in transit, in bytes. It holds several stripes of any common code, so
 /// that two can always be in flight.
@@ -125,6 +131,11 @@ impl fmt::Display for Servers {
 }
 
 impl Servers {
+    /// Returns the file with the CA certificates, if one was given.
+    pub fn ca_file(&self) -> Option<&Path> {
+        self.ca_file.as_deref()
+    }
+
     /// Connects, and runs `operation` until it completes or SIGINT or SIGTERM arrives.
     ///
     /// On a signal, `operation` is dropped, which aborts its unfinished transfers.
@@ -261,7 +272,7 @@ impl Servers {
     ///
     /// If the CA file is invalid.
     pub fn buckets_with(&self, options: BucketOptions) -> Result<BucketClient> {
-        let options = options.deadline(self.timeout).require_cache();
+        let options = options.deadline(self.timeout).require_cache().meter(&METER);
         let mut options = options.on_rate_limit(|message, _| exit::notice(message));
         if let Some(file) = &self.ca_file {
             options = options.authorities(file);

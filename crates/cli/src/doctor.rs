@@ -13,6 +13,8 @@
 //! relies on the status that the operator reports. `volumes` checks the CSI plug-in, and `admin_port` reads the
 //! proxies' pages.
 //!
+//! `pilot` loads a model on several hosts at once. `pilot_job` starts its pods, and `pilot_host` runs in each.
+//!
 //! An [`Archive`] has the findings and the state behind them, for a bug report.
 
 #[cfg(feature = "kubernetes")]
@@ -30,6 +32,11 @@ mod examine;
 mod facts;
 mod finding;
 mod limit;
+#[cfg(feature = "kubernetes")]
+mod pilot;
+mod pilot_host;
+#[cfg(feature = "kubernetes")]
+mod pilot_job;
 mod reading;
 #[cfg(feature = "kubernetes")]
 mod request;
@@ -47,11 +54,14 @@ mod wake;
 pub use archive::Archive;
 pub use client::as_client;
 pub use finding::{Finding, Level};
+pub use pilot_host::serve_as_pilot_host;
 #[cfg(feature = "kubernetes")]
 pub use {
     caches::{CacheFacts, check_caches, examine_caches},
     checks::check,
     examine::{ExamineOptions, examine},
     facts::{Facts, FetchError, Fetched, WakeOutcome},
+    pilot::{PilotOptions, pilot},
+    pilot_job::Placement,
     summary::merge_findings,
 };

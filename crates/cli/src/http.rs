@@ -10,7 +10,11 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Limited};
 use hyper::{Request, Response, StatusCode, body::Incoming, client::conn::http1, header::HOST};
 use hyper_util::rt::TokioIo;
-use tokio::{net::TcpStream, time};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::TcpStream,
+    time,
+};
 
 /// The maximum size in bytes of a response body that [`get`] reads. The metrics of 1,000 nodes take 2 MiB.
 const MAX_RESPONSE_BYTES: usize = 16 << 20;
@@ -55,7 +59,7 @@ pub async fn connect(address: SocketAddr) -> Result<TcpStream, HttpError> {
 ///
 /// The connection is closed.
 pub async fn exchange(
-    stream: TcpStream,
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     request: Request<Body>,
 ) -> Result<Response<Incoming>, HttpError> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
@@ -74,20 +78,31 @@ pub async fn get(
     path: &str,
     deadline: Duration,
 ) -> Result<(StatusCode, Bytes), HttpError> {
-    let get = async {
-        let request = Request::get(path)
-            .header(HOST, address.to_string())
-            .body(Body::empty())
-            .expect("callers pass a valid path");
-        let response = exchange(connect(address).await?, request).await?;
-        let status = response.status();
-        let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES)
-            .collect()
-            .await
-            .map_err(HttpError::ResponseBody)?;
-        Ok((status, body.to_bytes()))
-    };
+    let get = async { get_over(connect(address).await?, &address.to_string(), path).await };
     time::timeout(deadline, get)
         .await
         .map_err(|_| HttpError::TimedOut(deadline))?
+}
+
+/// Like [`get`], over a `stream` to `host`, and without a deadline.
+///
+/// # Errors
+///
+/// If the request fails.
+pub async fn get_over(
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    host: &str,
+    path: &str,
+) -> Result<(StatusCode, Bytes), HttpError> {
+    let request = Request::get(path)
+        .header(HOST, host)
+        .body(Body::empty())
+        .expect("callers pass a valid path");
+    let response = exchange(stream, request).await?;
+    let status = response.status();
+    let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES)
+        .collect()
+        .await
+        .map_err(HttpError::ResponseBody)?;
+    Ok((status, body.to_bytes()))
 }

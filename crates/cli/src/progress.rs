@@ -9,6 +9,7 @@ use std::{
 };
 
 use indicatif::{HumanDuration, ProgressBar, ProgressDrawTarget, ProgressState, ProgressStyle};
+use infinicache_client::load::Measurement;
 use tokio::io::AsyncRead;
 use tokio_util::io::InspectReader;
 
@@ -32,6 +33,7 @@ const SPINNER: &str = "{wide_msg}{prefix} {spinner} {binary_bytes}  {binary_byte
 pub struct Progress {
     bar: ProgressBar,
     begun: Instant,
+    is_quiet: bool,
     /// Dropping this keeps the bar from appearing. `None` if the bar is disabled.
     appearing: Option<mpsc::SyncSender<()>>,
 }
@@ -48,6 +50,7 @@ impl Progress {
         Self {
             bar,
             begun: Instant::now(),
+            is_quiet,
             appearing,
         }
     }
@@ -87,6 +90,14 @@ impl Progress {
     /// Wraps `reader` so that reading from it advances the progress.
     pub fn wrap_reader(&self, reader: impl AsyncRead + Unpin) -> impl AsyncRead + Unpin {
         InspectReader::new(reader, move |bytes: &[u8]| self.advance(bytes.len()))
+    }
+
+    /// Removes the bar, and prints what `load` has measured. Unlike the bar, that line also goes to a log.
+    pub fn finish_load(self, load: &Measurement) {
+        self.bar.finish_and_clear();
+        if !self.is_quiet {
+            exit::notice(format_args!("{}: {}", self.bar.message(), load.summary()));
+        }
     }
 
     /// Removes the bar and, if it was enabled, prints a summary of the transfer.

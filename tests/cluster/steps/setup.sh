@@ -99,3 +99,39 @@ tutorial() {
     python3 "$here/tests/python/tutorial.py" "$scratch" "$tutorial_mirror"
     uninstall_chart
 }
+
+piloted() {
+    if [ -z "$cli" ]; then skip "requires CLI" && return; fi
+    local count command
+    count=$(hosts | wc -l)
+    new_namespace piloted
+    start_upstream "$mib" $((512 * mib))
+    create_cache "capacity: 1Gi, nodes: {memory: null}, mirrors: [$hub_mirror]"
+    await_cache
+    k label namespace "$organisation" pod-security.kubernetes.io/enforce=restricted >/dev/null
+    local pilot=("$cli" doctor --namespace "$organisation" --hosts)
+
+    "${pilot[@]}" "$count" hf://acme/large --archive "$scratch/archive.tar.gz" | tee "$scratch/pilot"
+    expect "comparisons of both times" "$(grep -c '^good .*from the cache: .* times as fast' "$scratch/pilot")" -eq 1
+    expect "limits" "$(grep -c ' limit on ' "$scratch/pilot")" -eq 1
+    until_true 30 "the pods are gone" has_no_pilot
+    expect "reports and metrics of proxies in the archive" \
+        "$(tar -tf "$scratch/archive.tar.gz" | grep -cE "$organisation/.*/(report.json|metrics.txt)$")" -eq 4
+
+    expect "warnings that the model was cached" "$("${pilot[@]}" 1 hf://acme/large | grep -c '^doubtful .*first load')" -eq 1
+    ! "${pilot[@]}" 1 hf://acme/absent || fail "the doctor has loaded a model that does not exist"
+    until_true 30 "the pods are gone after an error" has_no_pilot
+
+    "${pilot[@]}" $((count + 1)) hf://acme/large 2>"$scratch/pilot" &
+    command=$!
+    until_true 60 "the doctor says why a pod is pending" grep -q 'anti-affinity' "$scratch/pilot"
+    kill "$command"
+    until_true 30 "the pods are gone after a signal" has_no_pilot
+
+    "${pilot[@]}" "$count" hf://acme/large 2>"$scratch/killed" &
+    command=$!
+    until_true 60 "the pods load" grep -q ': loading ' "$scratch/killed"
+    kill -KILL "$command"
+    until_true 120 "the pods are gone after a kill" has_no_pilot
+}
+has_no_pilot() { [ -z "$(in_namespace get jobs,pods -l infinicache.io/doctor -o name)" ]; }

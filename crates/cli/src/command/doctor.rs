@@ -20,6 +20,7 @@ const EXAMPLES: &str = "  \
   infinicache doctor
   infinicache doctor hf://openai-community/gpt2
   infinicache doctor models/llama --server http://cache:9000
+  infinicache doctor hf://openai-community/gpt2 --hosts 8 --namespace models
   infinicache doctor --archive report.tar.gz
   infinicache doctor --json | jq '.[] | select(.level == \"bad\")'
   infinicache doctor --namespace cache --context production
@@ -29,7 +30,10 @@ Reading NAME caches it, like any read. The exit status is 1 if any check fails.
 Without NAME or --server, a build with Kubernetes support checks the current
 cluster, if there is one. That is read-only, with one exception: inside the
 cluster, each node is sent a wake without the secret, to verify that it is
-reachable and rejects the request.";
+reachable and rejects the request.
+
+With NAME and --hosts, a Job loads all of NAME on that many hosts at once,
+first from its origin and then from the cache, and is deleted afterwards.";
 
 #[derive(Args)]
 #[command(after_help = exit::help(EXAMPLES), mut_arg("db", |db| db.hide(true)))]
@@ -62,6 +66,10 @@ pub struct Doctor {
     )]
     admin_port: u16,
 
+    /// Run as a pod of --hosts
+    #[arg(long, hide = true)]
+    pilot_host: bool,
+
     #[command(flatten)]
     servers: Servers,
 
@@ -73,10 +81,17 @@ pub struct Doctor {
 struct Typed {
     server: bool,
     cluster: bool,
+    /// `--name`, whose default does not apply to `--hosts`.
+    name: bool,
 }
 
 impl Doctor {
     pub fn run(self) -> Result<()> {
+        if self.pilot_host {
+            return connect::run_unconnected(async || {
+                doctor::serve_as_pilot_host(&self.servers).await
+            });
+        }
         let is_stdout = self.archive.as_deref().is_some_and(|path| path == "-");
         let text_of_refusal =
             "--archive: expected a file, because the findings go to standard output";
@@ -105,9 +120,20 @@ impl Doctor {
 
     /// Runs the checks, and adds the state of what they have checked to `archive`.
     fn findings(&self, mut archive: Option<&mut Archive>) -> Result<Vec<Finding>> {
-        if self.target.is_some() || self.typed.server {
+        if let Some(target) = self.target.as_ref().filter(|_| self.cluster.has_hosts()) {
             let text =
-                "NAME and --server check a cache as its client: leave out the flags for Kubernetes";
+                "--hosts reads from a Cache on Kubernetes: leave out --server and --mirror-url";
+            ensure!(!self.typed.server, ExitReason::Invalid(text.into()));
+            return self.cluster.pilot(
+                &name::parse(target)?,
+                self.typed.name,
+                &self.servers,
+                archive,
+            );
+        }
+        if self.target.is_some() || self.typed.server {
+            let text = "NAME and --server check a cache as its client: leave out the flags for Kubernetes, or add \
+                        --hosts to read NAME from pods";
             ensure!(!self.typed.cluster, ExitReason::Invalid(text.into()));
         // JSON has one finding per node, for programs.
         } else if let Some(findings) =
@@ -138,6 +164,7 @@ impl FromArgMatches for Typed {
         Ok(Self {
             server: is_typed("given") || is_typed("mirror_url"),
             cluster: cluster::FLAGS.into_iter().any(is_typed),
+            name: is_typed("name"),
         })
     }
 

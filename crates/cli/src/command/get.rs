@@ -23,7 +23,7 @@ use infinicache_client::{
 use infinicache_daemon::ByteSize;
 
 use crate::{
-    connect::{self, Servers},
+    connect::{self, METER, Servers},
     destination::Destination,
     directory::{
         Patterns,
@@ -87,7 +87,7 @@ pub struct Get {
     #[command(flatten)]
     concurrency: Concurrency,
 
-    /// Do not show progress
+    /// Do not show the progress, or the last line with the sources and the time
     #[arg(long, short)]
     quiet: bool,
 
@@ -184,11 +184,15 @@ impl Get {
     async fn get_key(&self, client: &Client) -> Result<()> {
         let opening = client.open_range(&self.key, self.range.clone());
         let download = opening.await.map_err(|error| self.explain(error))?;
-        self.save(download.range(), download.err_into()).await
+        self.save(download.range(), download.err_into())
+            .await?
+            .finish();
+        Ok(())
     }
 
     async fn get_object(&self, object: &ObjectName) -> Result<()> {
         ensure!(!object.key.is_empty(), ExitReason::NotRecursive);
+        let load = METER.start();
         let bucket = self.servers.buckets()?.bucket(&object.bucket);
         let Range { start, end } = self.range;
         // The first response chooses the version.
@@ -215,12 +219,14 @@ impl Get {
             }
         });
         let pieces = stream::once(ready(Ok(first))).chain(rest);
-        self.save(start..end, pieces).await
+        self.save(start..end, pieces).await?.finish_load(&load);
+        Ok(())
     }
 
     async fn get_model(&self, repository: &Repository, is_directory: bool) -> Result<()> {
         let path = &repository.path;
         if !is_directory && !path.is_empty() {
+            let load = METER.start();
             let (source, files) = model::list(&self.servers, repository).await?;
             if let Some(file) = files.into_iter().find(|file| file.name == *path) {
                 let range = self.range.start..self.range.end.min(file.size);
@@ -228,7 +234,8 @@ impl Get {
                     let (source, file) = (source.clone(), file.clone());
                     async move { source.read(&file, range).await }
                 });
-                return self.save(range, pieces).await;
+                self.save(range, pieces).await?.finish_load(&load);
+                return Ok(());
             }
         }
         self.directory()?;
@@ -258,19 +265,18 @@ impl Get {
         self.fetch(DirectoryOptions::default(), open).await
     }
 
-    /// Writes the `pieces` of a `range` to the output.
+    /// Writes the `pieces` of a `range` to the output, and returns the progress for its last line.
     async fn save(
         &self,
         range: Range<u64>,
         pieces: impl Stream<Item = Result<Bytes>>,
-    ) -> Result<()> {
+    ) -> Result<Progress> {
         let size = range.end.saturating_sub(range.start);
         let progress = Progress::new(format!("get {}", self.key), Some(size), self.quiet);
         let destination = Destination::open(self.output_file()?.as_deref())?;
         transfer::receive(pieces, destination.file()?, &destination, &progress).await?;
         destination.complete()?;
-        progress.finish();
-        Ok(())
+        Ok(progress)
     }
 
     /// Makes the output a directory with the files of the source that `open` returns.
@@ -295,9 +301,10 @@ impl Get {
             (Some(progress), event) => progress.notice(event),
             (None, _) => {}
         });
+        let load = METER.start();
         open(options)?.fetch(self.directory()?).await?;
         if let Some(progress) = Arc::into_inner(progress) {
-            progress.finish();
+            progress.finish_load(&load);
         }
         Ok(())
     }

@@ -68,7 +68,11 @@ pub fn run_unconnected<R>(operation: impl AsyncFnOnce() -> Result<R>) -> Result<
 }
 
 /// Installs handlers for SIGINT and SIGTERM, and returns a future that waits for either.
-fn stop() -> io::Result<impl Future<Output = ExitReason>> {
+///
+/// # Errors
+///
+/// If a handler cannot be installed.
+pub fn stop() -> io::Result<impl Future<Output = ExitReason>> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     Ok(async move {

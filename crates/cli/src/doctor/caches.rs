@@ -25,6 +25,7 @@ use kube::{
 };
 
 use super::{
+    admin_port::component,
     checks::unseen::unseen,
     facts::{Condition, Fetched, condition, text_at},
     finding::{Finding, ORIGIN_ADVICE, PIN_ADVICE, or_good},
@@ -141,11 +142,7 @@ fn program(
         Ok(programs) => programs,
         Err(error) => return Some(unseen(name, error, missing)),
     };
-    let is_it = |it: &&DynamicObject| {
-        it.labels()
-            .get("app.kubernetes.io/component")
-            .is_some_and(|it| it == name)
-    };
+    let is_it = |deployment: &&DynamicObject| component(deployment) == name;
     let all: Vec<&DynamicObject> = programs.iter().filter(is_it).collect();
     Some(match all[..] {
         [] => {

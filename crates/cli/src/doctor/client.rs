@@ -13,7 +13,7 @@ use super::{
     finding::{Finding, Level},
     reading::{self, Subject},
 };
-use crate::{connect::Servers, exit::ExitReason, human};
+use crate::{connect::Servers, human};
 
 /// How long a failed request is retried. A program would wait longer for an origin, but a person wants the error.
 const RETRY_WAIT: Duration = Duration::from_secs(1);
@@ -35,19 +35,14 @@ const KEY_ADVICE: &str =
 ///
 /// If the name is of a kind that cannot be read, or the variables or files for the connection are invalid.
 pub async fn as_client(servers: &Servers, name: Option<&Name>) -> Result<Vec<Finding>> {
-    let subject = name.map(|name| {
-        let text = format!("{name}: expected hf://OWNER/NAME or BUCKET[/PREFIX]");
-        Subject::of(name).ok_or(ExitReason::Invalid(text))
-    });
-    let subject = subject.transpose()?;
-    let options = match subject {
-        Some(Subject::Repository(_)) => BucketOptions::anonymous_from_env(),
-        _ => BucketOptions::from_env()?,
-    };
+    let subject = name.map(Subject::of).transpose()?;
+    let options = subject
+        .as_ref()
+        .map_or_else(BucketOptions::from_env, Subject::options)?;
     let client = servers.buckets_with(options.failover_wait(RETRY_WAIT))?;
 
-    let (mut findings, origins) = match servers.proxies().await {
-        Ok(proxies) => (pools(&proxies).await, failing_origins(&proxies).await),
+    let (mut findings, mut contents) = match servers.proxies().await {
+        Ok(proxies) => (pools(&proxies).await, contents(&proxies).await),
         Err(error) => {
             // A client of buckets and models does not need the Redis port.
             let found = format!("{error:#}");
@@ -63,16 +58,16 @@ pub async fn as_client(servers: &Servers, name: Option<&Name>) -> Result<Vec<Fin
     };
     if let Some(subject) = subject {
         // The read decides whether this name works.
-        findings.extend(origins);
-        for finding in &mut findings {
+        for finding in &mut contents {
             finding.level = finding.level.min(Level::Doubtful);
         }
+        findings.extend(contents);
         findings.extend(reading::check(&client, &subject).await);
         return Ok(findings);
     }
     let mut others = buckets(&client).await;
-    others.retain(|other| origins.iter().all(|origin| origin.subject != other.subject));
-    findings.extend(origins.into_iter().chain(others));
+    others.retain(|other| contents.iter().all(|known| known.subject != other.subject));
+    findings.extend(contents.into_iter().chain(others));
     findings.push(match client.mirror_url().await {
         Ok(url) => mirror(&client, &url).await,
         Err(error) if error.kind() == ErrorKind::NotFound => Finding::good("mirror", "none"),
@@ -91,12 +86,7 @@ async fn pools(proxies: &ProxySet) -> Vec<Finding> {
             Err(error) => Finding::bad(&subject, format!("{error}"), ADDRESS_ADVICE),
         }
     };
-    let mut findings = Vec::from_iter(proxies.pools().await.into_iter().map(finding));
-    for leader in proxies.all() {
-        let subject = format!("cache {}", leader.address());
-        findings.extend(Content::ask(leader).await.findings(&subject));
-    }
-    findings
+    proxies.pools().await.into_iter().map(finding).collect()
 }
 
 fn nodes(subject: &str, pool: &PoolStatus) -> Finding {
@@ -117,17 +107,14 @@ fn nodes(subject: &str, pool: &PoolStatus) -> Finding {
     }
 }
 
-/// Returns the origins that the leaders know to fail. Tenants and users without `INFO` see none.
-async fn failing_origins(proxies: &ProxySet) -> Vec<Finding> {
-    let finding = |line: &str| {
-        let (_, fields) = line.strip_prefix("origin_failure")?.split_once(":keys=")?;
-        let (keys, error) = fields.split_once(",error=")?;
-        let [keys, error] = [keys, error].map(|field| field.replace("%2C", ","));
-        Some(Finding::failing_origin(&keys, error))
-    };
-    let replies = proxies.info("tiers").await.unwrap_or_default();
-    let lines = replies.iter().flat_map(|(_, info)| info.lines());
-    lines.filter_map(finding).collect()
+/// Returns the findings about what the caches keep, and about the origins that their leaders know to fail.
+async fn contents(proxies: &ProxySet) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for leader in proxies.all() {
+        let subject = format!("cache {}", leader.address());
+        findings.extend(Content::ask(leader).await.findings(&subject));
+    }
+    findings
 }
 
 /// Lists one key of each bucket, for which the cache asks the bucket's origin.

@@ -1,4 +1,4 @@
-//! Finds out whether a cache keeps its content: failing pins, lost values, disk errors, and too little room.
+//! Finds out whether a cache keeps its content: failing origins and pins, lost values, disk errors, and too little room.
 
 use infinicache_proxy::is_declared_pin;
 use infinicache_remote::LeaderClient;
@@ -17,6 +17,10 @@ const TURNOVERS: u64 = 2;
 /// The state of a cache's content. The counts restart with each leader.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Content {
+    /// Why a part of this could not be asked, if so. That part is empty.
+    failure: Option<String>,
+    /// The pattern of keys and the error of each origin that fails.
+    failing_origins: Vec<(String, String)>,
     /// The name and the error of each pin that is incomplete.
     failing_pins: Vec<(String, String)>,
     lost_objects: u64,
@@ -31,13 +35,19 @@ pub(super) struct Content {
 }
 
 impl Content {
-    /// Asks the Redis port. Whatever the caller may not see seems healthy.
+    /// Asks the Redis port.
     pub(super) async fn ask(leader: &LeaderClient) -> Self {
-        let mut info = String::new();
-        for section in ["stats", "tiers"] {
-            info += &leader.control().info(section).await.unwrap_or_default();
-        }
-        let pins = leader.pins().await.unwrap_or_default();
+        let stats = leader.control().info("stats").await;
+        let tiers = leader.control().info("tiers").await;
+        let pins = leader.pins().await;
+        let errors = [
+            stats.as_ref().err(),
+            tiers.as_ref().err(),
+            pins.as_ref().err(),
+        ];
+        let failure = errors.into_iter().flatten().next().map(ToString::to_string);
+        let info = stats.unwrap_or_default() + &tiers.unwrap_or_default();
+        let pins = pins.unwrap_or_default();
         // The cache has given up the other pins, and has told those who asked for them.
         let wanted = pins
             .iter()
@@ -47,6 +57,7 @@ impl Content {
             Some((pin.name.clone(), error.to_owned()))
         });
         Self {
+            failure,
             failing_pins: failures.collect(),
             ..Self::from_info(&info)
         }
@@ -60,7 +71,14 @@ impl Content {
         let number = |name: &str| field(name).and_then(|text| text.parse().ok()).unwrap_or(0);
         let total = |name| number(&format!("origin_{name}")) + number(&format!("mirror_{name}"));
         let disks = field("failing_disks").into_iter();
+        let failing_origin = |line: &str| {
+            let (_, fields) = line.strip_prefix("origin_failure")?.split_once(":keys=")?;
+            let (keys, error) = fields.split_once(",error=")?;
+            Some((keys.replace("%2C", ","), error.replace("%2C", ",")))
+        };
         Self {
+            failure: None,
+            failing_origins: info.lines().filter_map(failing_origin).collect(),
             failing_pins: Vec::new(),
             lost_objects: number("lost_keys"),
             failing_disks: (disks.flat_map(|names| names.split(',')))
@@ -74,8 +92,7 @@ impl Content {
 
     #[cfg(feature = "kubernetes")]
     pub(super) fn from_report(report: &CacheReport) -> Self {
-        let origins = report.origins.unwrap_or_default();
-        let origins = origins.with_mirrors(&report.collections);
+        let origins = report.upstream_totals().unwrap_or_default();
         let pinned = report.preload.iter().filter(|preload| preload.pinned);
         let declared = pinned.filter_map(|it| Some((it.source.clone(), it.failure.clone()?)));
         Self {
@@ -85,12 +102,26 @@ impl Content {
             capacity: report.pinnable_bytes.unwrap_or(0),
             read_bytes: origins.read_bytes(),
             fetched_bytes: origins.fetched_bytes,
+            // The checks of a cluster have their own finding for origins.
+            ..Self::default()
         }
     }
 
     /// Returns a finding for each problem of the cache that is called `subject`.
     pub(super) fn findings(&self, subject: &str) -> Vec<Finding> {
         let mut findings = Vec::new();
+        if let Some(error) = &self.failure {
+            let advice =
+                "pins, losses and disk errors are visible only to a user with all keys and INFO";
+            findings.push(Finding::unknown(
+                &format!("content of {subject}"),
+                error,
+                advice,
+            ));
+        }
+        for (keys, error) in &self.failing_origins {
+            findings.push(Finding::failing_origin(keys, error));
+        }
         for (name, error) in self.failing_pins.iter().take(MAX_PINS) {
             let subject = format!("pin {} of {subject}", name.escape_debug());
             let error = error.replace(char::is_control, " ");
@@ -167,6 +198,18 @@ mod tests {
         assert_eq!(
             subjects("lost_keys:2\r\nfailing_disks:disk-0,disk-3\r\n"),
             ["disks of c", "losses of c"]
+        );
+    }
+
+    #[test]
+    fn content_that_cannot_be_seen_is_not_healthy() {
+        let content = Content {
+            failure: Some("NOPERM".into()),
+            ..Content::default()
+        };
+        assert_eq!(
+            content.findings("c")[0].level,
+            crate::doctor::Level::Unknown
         );
     }
 

@@ -1,6 +1,6 @@
 //! The results of the doctor's checks.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 pub(super) const ORIGIN_ADVICE: &str =
     "check that the origin exists, and the cache's URL, endpoint and credentials for it";
@@ -9,7 +9,7 @@ pub(super) const PIN_ADVICE: &str =
     "`infinicache pin ls` shows each pin's error; remove its cause, or the pin";
 
 /// The severity of a finding.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Level {
     /// The check passed.
@@ -35,7 +35,7 @@ impl Level {
 }
 
 /// The result of one check.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
     /// The checked object: `kubernetes`, `secret infinicache`, `node infinicache-node-3`.
     pub subject: String,

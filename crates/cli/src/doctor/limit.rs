@@ -61,7 +61,8 @@ pub(super) fn findings(measured: &Measured, name: &str) -> Vec<Finding> {
     ]
 }
 
-fn limit(measured: &Measured) -> Finding {
+/// Returns the finding about what limits the speed of cached reads.
+pub(super) fn limit(measured: &Measured) -> Finding {
     let cached = &measured.cached;
     let Usage {
         process,
@@ -131,7 +132,7 @@ fn limit(measured: &Measured) -> Finding {
                 percent(machine),
                 more_readers(crowded)
             ),
-            "run this on two hosts at once: if each keeps its speed, its own link is the limit; otherwise add nodes",
+            "compare with more hosts at once (--hosts): if each keeps its speed, its own link is the limit; otherwise add nodes",
         ),
     }
 }

@@ -1,7 +1,7 @@
 //! Finds the files of a model or a prefix, and reads them as a loader does.
 
 use infinicache_client::{
-    BucketClient, Error, ErrorKind, Name, ObjectName, Repository,
+    BucketClient, BucketOptions, Error, ErrorKind, Name, ObjectName, Repository,
     directory::{DirectoryOptions, Source},
 };
 
@@ -10,7 +10,7 @@ use super::{
     limit::{self, Measured},
     sample::{Pass, READERS, Sample},
 };
-use crate::{connect::hub_token, human};
+use crate::{connect::hub_token, exit::ExitReason, human};
 
 /// What the doctor can read.
 pub(super) enum Subject {
@@ -20,20 +20,39 @@ pub(super) enum Subject {
 }
 
 /// The files of a subject.
-struct Files {
+pub(super) struct Files {
     /// The client of the gateway or the mirror.
-    client: BucketClient,
+    pub(super) client: BucketClient,
     /// The subject's name, which for a hub has the commit.
     url: String,
     /// Each file's `BUCKET/KEY` and size.
-    entries: Vec<(String, u64)>,
+    pub(super) entries: Vec<(String, u64)>,
+}
+
+impl Files {
+    pub(super) fn size(&self) -> u64 {
+        self.entries.iter().map(|(_, size)| size).sum()
+    }
 }
 
 impl Subject {
-    pub(super) fn of(name: &Name) -> Option<Self> {
+    pub(super) fn of(name: &Name) -> Result<Self, ExitReason> {
+        let invalid = || {
+            ExitReason::Invalid(format!(
+                "{name}: expected hf://OWNER/NAME or BUCKET[/PREFIX]"
+            ))
+        };
         match name {
-            Name::Repository(repository) => Some(Self::Repository(repository.clone())),
-            _ => name.object().map(Self::Object),
+            Name::Repository(repository) => Ok(Self::Repository(repository.clone())),
+            _ => name.object().map(Self::Object).ok_or_else(invalid),
+        }
+    }
+
+    /// Returns the options of the client that reads it. A mirror needs no access key.
+    pub(super) fn options(&self) -> Result<BucketOptions, Error> {
+        match self {
+            Self::Repository(_) => Ok(BucketOptions::anonymous_from_env()),
+            Self::Object(_) => BucketOptions::from_env(),
         }
     }
 
@@ -44,13 +63,16 @@ impl Subject {
         }
     }
 
-    /// Lists the files, for which the cache checks the caller's access and asks the origin.
-    async fn files(&self, client: &BucketClient) -> Result<Files, Error> {
+    /// Lists the files, for which the cache checks the caller's access and asks the origin. `token` is for a hub.
+    pub(super) async fn files(
+        &self,
+        client: &BucketClient,
+        token: Option<&str>,
+    ) -> Result<Files, Error> {
         match self {
             Self::Repository(repository) => {
-                let token = hub_token();
                 let mut options = DirectoryOptions::default();
-                if let Some(token) = &token {
+                if let Some(token) = token {
                     options = options.hub_token(token);
                 }
                 // A pattern also matches a single file, which a hub cannot list.
@@ -60,7 +82,7 @@ impl Subject {
                     options = options.include(&path).include(&format!("{path}/"));
                 }
                 let mut files = resolve(client, &root.to_string(), options).await?;
-                files.client = client.mirror(None, token.as_deref())?;
+                files.client = client.mirror(None, token)?;
                 Ok(files)
             }
             Self::Object(object) => {
@@ -129,11 +151,11 @@ pub(super) async fn check(client: &BucketClient, subject: &Subject) -> Vec<Findi
             "check that the cache runs with --mirror, and its address or that of the mirror";
         return vec![Finding::bad("mirror", describe(error), advice)];
     }
-    let files = match subject.files(client).await {
+    let files = match subject.files(client, hub_token().as_deref()).await {
         Ok(files) => files,
         Err(error) => return vec![subject.failure(error)],
     };
-    let size = files.entries.iter().map(|(_, size)| size).sum();
+    let size = files.size();
     let count = human::count(files.entries.len(), "file");
     let found = format!("{count} with {}, readable", human::bytes(size));
     let mut findings = vec![Finding::good(&files.url, found)];
@@ -145,15 +167,16 @@ pub(super) async fn check(client: &BucketClient, subject: &Subject) -> Vec<Findi
         ));
         return findings;
     }
-    match measure(files).await {
+    match measure(&files).await {
         Ok(measured) => findings.extend(limit::findings(&measured, &subject.name())),
         Err(error) => findings.push(subject.failure(error)),
     }
     findings
 }
 
-async fn measure(files: Files) -> Result<Measured, Error> {
-    let mut sample = Sample::choose(&files.client, files.entries).await?;
+/// Reads a sample of `files` several times.
+pub(super) async fn measure(files: &Files) -> Result<Measured, Error> {
+    let mut sample = Sample::choose(&files.client, files.entries.clone()).await?;
     let first = sample.read_first().await?;
     let cached = sample.repeat(READERS).await?;
     // Bytes that the cache does not keep would be fetched from the origin once more.

@@ -8,7 +8,7 @@ use tokio::time;
 use super::facts::{FetchError, Fetched};
 
 /// The timeout for each API request.
-const DEADLINE: Duration = Duration::from_secs(10);
+pub(super) const DEADLINE: Duration = Duration::from_secs(10);
 
 pub(super) async fn with_timeout<T>(call: impl Future<Output = Result<T, Error>>) -> Fetched<T> {
     match time::timeout(DEADLINE, call).await {

@@ -11,7 +11,7 @@ use std::{
 };
 
 use futures_util::{StreamExt, TryStreamExt, future::try_join_all, stream};
-use infinicache_client::{Bucket, BucketClient, Error, ObjectInfo, ObjectReader};
+use infinicache_client::{Bucket, BucketClient, Error, ObjectInfo, ObjectReader, load};
 use infinicache_wire::{pages::PAGE_BYTES, s3_direct::MAX_INLINE_BYTES};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -71,8 +71,8 @@ struct Work {
     /// The number of reads that have been started.
     started: AtomicUsize,
     began: Instant,
-    /// Until then, the readers start again with the first piece.
-    min_time: Duration,
+    /// Until its start, the readers begin again with the first piece. After its end, they start no read.
+    duration: Range<Duration>,
     progress: Progress,
 }
 
@@ -89,7 +89,33 @@ impl Sample {
             total = total.saturating_add(*size);
             has_room
         });
-        let lookups = stream::iter(chosen).map(async |(path, _)| {
+        Self::of(client, &entries[..chosen.count()], MAX_BYTES).await
+    }
+
+    /// Returns all bytes of the files, in the order in which a loader reads them.
+    pub(super) async fn whole(
+        client: &BucketClient,
+        entries: &[(String, u64)],
+    ) -> Result<Self, Error> {
+        let mut sample = Self::of(client, entries, u64::MAX).await?;
+        let sizes = Vec::from_iter(
+            sample
+                .pieces
+                .iter()
+                .map(|(_, range)| range.end - range.start),
+        );
+        let order = load::order(&sizes).into_iter();
+        sample.pieces = order.map(|index| sample.pieces[index].clone()).collect();
+        Ok(sample)
+    }
+
+    /// Returns the first `room` bytes of the files.
+    async fn of(
+        client: &BucketClient,
+        entries: &[(String, u64)],
+        mut room: u64,
+    ) -> Result<Self, Error> {
+        let lookups = stream::iter(entries).map(async |(path, _)| {
             let (bucket, key) = path.split_once('/').unwrap_or((path, ""));
             let bucket = client.bucket(bucket);
             let info = bucket.stat(key).await?;
@@ -97,7 +123,6 @@ impl Sample {
         });
         let files: Vec<_> = lookups.buffered(READERS).try_collect().await?;
         let mut pieces = Vec::new();
-        let mut room = MAX_BYTES;
         for (index, (_, info)) in files.iter().enumerate() {
             let end = info.size.min(room);
             room -= end;
@@ -120,16 +145,23 @@ impl Sample {
 
     /// Reads the sample once, and shortens it to what that has reached.
     pub(super) async fn read_first(&mut self) -> Result<Pass, Error> {
-        let (pass, reads) = self.read(READERS, Duration::ZERO).await?;
+        let once = Duration::ZERO..MAX_PASS_TIME;
+        let (pass, reads) = self.read(READERS, once.clone()).await?;
         self.pieces.truncate(reads);
         // The cache stores a page after it has passed the bytes on. Without this, the next pass would race with that.
-        self.read(READERS, Duration::ZERO).await?;
+        self.read(READERS, once).await?;
         Ok(pass)
+    }
+
+    /// Reads all of the sample once, however long that takes.
+    pub(super) async fn read_once(&self) -> Result<(), Error> {
+        self.read(READERS, Duration::ZERO..Duration::MAX).await?;
+        Ok(())
     }
 
     /// Reads the sample with this many concurrent `readers`, as often as a measurement needs.
     pub(super) async fn repeat(&self, readers: usize) -> Result<Pass, Error> {
-        Ok(self.read(readers, MIN_PASS_TIME).await?.0)
+        Ok(self.read(readers, MIN_PASS_TIME..MAX_PASS_TIME).await?.0)
     }
 
     /// Returns the shortest time of a few lookups.
@@ -144,10 +176,16 @@ impl Sample {
     }
 
     /// Also returns the number of reads.
-    async fn read(&self, readers: usize, min_time: Duration) -> Result<(Pass, usize), Error> {
-        let reader = |(index, (bucket, info)): (usize, &(Bucket, ObjectInfo))| {
-            let own = self.pieces.iter().filter(|(file, _)| *file == index);
-            let planned = own.map(|(_, range)| range.clone()).collect();
+    async fn read(
+        &self,
+        readers: usize,
+        duration: Range<Duration>,
+    ) -> Result<(Pass, usize), Error> {
+        let mut plans = vec![Vec::new(); self.files.len()];
+        for (file, range) in &self.pieces {
+            plans[*file].push(range.clone());
+        }
+        let reader = |((bucket, info), planned): (&(Bucket, ObjectInfo), _)| {
             bucket.reader(&info.key, &info.etag, planned)
         };
         let longest = self.pieces.iter().map(|(_, range)| range.end - range.start);
@@ -157,10 +195,10 @@ impl Sample {
         let counters = Counters::read();
         let work = Arc::new(Work {
             began: Instant::now(),
-            readers: self.files.iter().enumerate().map(reader).collect(),
+            readers: self.files.iter().zip(plans).map(reader).collect(),
             pieces: self.pieces.clone(),
             started: AtomicUsize::new(0),
-            min_time,
+            duration,
             progress: Progress::new("read".into(), None, false),
         });
         let tasks = buffers.into_iter().map(|buffer| {
@@ -187,9 +225,10 @@ impl Sample {
 impl Work {
     /// Reads pieces into `buffer` until the pass ends, and returns it.
     async fn run(self: Arc<Self>, mut buffer: Vec<u8>) -> Result<Vec<u8>, Error> {
-        while self.began.elapsed() < MAX_PASS_TIME {
+        while self.began.elapsed() < self.duration.end {
             let number = self.started.fetch_add(1, Relaxed);
-            let is_done = number >= self.pieces.len() && self.began.elapsed() >= self.min_time;
+            let is_done =
+                number >= self.pieces.len() && self.began.elapsed() >= self.duration.start;
             if is_done || self.pieces.is_empty() {
                 break;
             }

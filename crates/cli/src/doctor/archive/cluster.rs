@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use futures_util::{StreamExt, future::join, stream};
 use infinicache_operator::{Cache, kinds::Kind};
+use infinicache_wire::cache_report::CacheReport;
 use kube::{
     Api, Client, ResourceExt,
     api::{ApiResource, DynamicObject, ListParams},
@@ -30,7 +31,7 @@ const CONCURRENT_PODS: usize = 8;
 struct PodFiles {
     directory: String,
     texts: Vec<(&'static str, Fetched<String>)>,
-    report: Option<Fetched<String>>,
+    report: Option<Fetched<CacheReport>>,
 }
 
 impl Archive {
@@ -86,9 +87,7 @@ impl Archive {
             for (name, text) in texts {
                 self.add(&format!("{directory}/{name}"), text);
             }
-            if let Some(text) = report {
-                let parse = |text: String| anyhow::Ok(serde_json::from_str(&text)?);
-                let report = text.map_err(Into::into).and_then(parse);
+            if let Some(report) = report {
                 self.add_report(&format!("{directory}/report.json"), report);
             }
         }
@@ -125,8 +124,8 @@ async fn pod_files(client: &Client, pod: &DynamicObject) -> PodFiles {
     }
     // A request to a node would wake it, and the leader has their metrics.
     if is_running_proxy(pod) {
-        let page = |page| admin_port::page(client, &namespace, &name, page);
-        let (metrics, report) = join(page("metrics"), page("report")).await;
+        let metrics = admin_port::page(client, &namespace, &name, "metrics");
+        let (metrics, report) = join(metrics, admin_port::report(client, &namespace, &name)).await;
         files.texts.push(("metrics.txt", metrics));
         files.report = Some(report);
     }

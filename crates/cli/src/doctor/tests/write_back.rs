@@ -29,6 +29,10 @@ fn with_backlog(mut backlog: Value) -> Cluster {
     leader["write_back"] = json!([backlog]);
     let mut cluster = Cluster::healthy();
     cluster.has(PODS, list(["follower", "leader"].map(pod)));
+    // This user may not forward ports, so the doctor asks through the API server's proxy.
+    for pod in ["follower", "leader"] {
+        cluster.refuses(&format!("{PODS}/{pod}/portforward"), 403);
+    }
     cluster.has(&report_of("follower"), json!(follower));
     cluster.has(&report_of("leader"), leader);
     cluster
