@@ -165,7 +165,22 @@ fn links() {
     run("test_hub_limits.Links");
 }
 
+#[test]
+fn figures() {
+    run("test_figures");
+}
+
+#[test]
+fn settings_that_slow_loads() {
+    run("test_slow_loads.Settings");
+}
+
 mod long {
+    #[test]
+    fn timing_of_slow_loads() {
+        super::run("test_slow_loads.Timing");
+    }
+
     #[test]
     fn documents() {
         super::run("test_hub_limits.Documents");
