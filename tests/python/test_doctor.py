@@ -74,6 +74,11 @@ def test_each_failure_names_its_fix(full: Full) -> None:
     assert "Kubernetes" in command("doctor", "models/tiny", "--caches", status=2, **full.variables("{redis}"))
 
 
+def test_web_server_that_is_down_is_no_wrong_name() -> None:
+    with ports.start([f"web={closed_port()}/files"]) as full:
+        assert doctor(full, "s3://web/model/file", status=1)["origin of web/model/file"].startswith("bad")
+
+
 def test_failing_pin_and_small_cache_are_found() -> None:
     flags = "--nodes 3 --data 2 --parity 1 --memory 4MiB --preload-pinned hf://acme/absent"
     with ports.start(["scratch"], flags) as full:

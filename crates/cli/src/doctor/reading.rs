@@ -92,9 +92,12 @@ impl Subject {
                     result => return result,
                 };
                 let info = client.bucket(&object.bucket).stat(&object.key).await;
+                // An origin without listings shows only now that it is down.
+                let info =
+                    info.map_err(|later| if later.is_retryable() { later } else { error })?;
                 Ok(Files {
                     client: client.clone(),
-                    entries: vec![(url.clone(), info.map_err(|_| error)?.size)],
+                    entries: vec![(url.clone(), info.size)],
                     url,
                 })
             }
