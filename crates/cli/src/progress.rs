@@ -18,6 +18,9 @@ use crate::{exit, human};
 /// The delay before the bar appears, so that quick transfers show none.
 const SHOW_AFTER: Duration = Duration::from_millis(400);
 
+/// The smallest load whose line goes to a log. A loop that keeps a directory current stays silent.
+const MIN_LOGGED_BYTES: u64 = 1 << 20;
+
 /// The interval at which the bar is redrawn even without progress.
 const TICK: Duration = Duration::from_millis(200);
 
@@ -92,11 +95,14 @@ impl Progress {
         InspectReader::new(reader, move |bytes: &[u8]| self.advance(bytes.len()))
     }
 
-    /// Removes the bar, and prints what `load` has measured. Unlike the bar, that line also goes to a log.
-    pub fn finish_load(self, load: &Measurement) {
+    /// Removes the bar, and prints what `load` has measured. Unlike the bar, that line also goes to a log, unless the
+    /// load is small or `is_to_stdout`. A script may send both streams to the same place.
+    pub fn finish_load(self, load: &Measurement, is_to_stdout: bool) {
         self.bar.finish_and_clear();
-        if !self.is_quiet {
-            exit::notice(format_args!("{}: {}", self.bar.message(), load.summary()));
+        let summary = load.summary();
+        let is_logged = !self.is_quiet && !is_to_stdout && summary.bytes() >= MIN_LOGGED_BYTES;
+        if self.appearing.is_some() || is_logged {
+            exit::notice(format_args!("{}: {summary}", self.bar.message()));
         }
     }
 

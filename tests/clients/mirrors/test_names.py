@@ -196,7 +196,7 @@ class Commands(WithBuckets):
         # Without HOME, the token could be looked for in the account's real home.
         self.sandbox.variables["HF_TOKEN_PATH"] = str(self.sandbox.root / "absent")
         copy = self.sandbox.directory() / "model"
-        self.check(f"get hf://acme/model {copy}", "^$")
+        self.check(f"get hf://acme/model {copy}", '^infinicache: get "hf://acme/model": 20.0 MiB in [^\n]*$')
         self.assert_same(read(copy), files)
         inode = (copy / "model.safetensors").stat().st_ino
         files["config.json"] = b"[]"

@@ -138,6 +138,11 @@ impl Get {
         self.output.as_deref().or(self.file.as_deref())
     }
 
+    fn is_to_stdout(&self) -> bool {
+        self.output()
+            .is_none_or(|path| path == "-" || path == "/dev/stdout")
+    }
+
     /// Returns the output of a download that has one file. As with `cp`, that keeps its name in a directory.
     fn output_file(&self) -> Result<Option<PathBuf>> {
         let is_directory = |path: &&Path| {
@@ -219,7 +224,9 @@ impl Get {
             }
         });
         let pieces = stream::once(ready(Ok(first))).chain(rest);
-        self.save(start..end, pieces).await?.finish_load(&load);
+        self.save(start..end, pieces)
+            .await?
+            .finish_load(&load, self.is_to_stdout());
         Ok(())
     }
 
@@ -234,7 +241,9 @@ impl Get {
                     let (source, file) = (source.clone(), file.clone());
                     async move { source.read(&file, range).await }
                 });
-                self.save(range, pieces).await?.finish_load(&load);
+                self.save(range, pieces)
+                    .await?
+                    .finish_load(&load, self.is_to_stdout());
                 return Ok(());
             }
         }
@@ -304,7 +313,7 @@ impl Get {
         let load = METER.start();
         open(options)?.fetch(self.directory()?).await?;
         if let Some(progress) = Arc::into_inner(progress) {
-            progress.finish_load(&load);
+            progress.finish_load(&load, false);
         }
         Ok(())
     }
