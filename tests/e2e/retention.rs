@@ -409,7 +409,8 @@ async fn check_written_objects_hit(it: &Setup, bucket: &str) {
     for value in values {
         assert_eq!(it.s3.get(&key(&value)).await, Some(value));
     }
-    assert_eq!(it.usage(bucket, "hit_bytes").await, total);
+    // The gateway reports a long read a moment after it has sent the bytes.
+    it.until_usage(bucket, "hit_bytes", total).await;
     assert_eq!(it.usage(bucket, "fetched_bytes").await, 0);
 }
 
