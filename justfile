@@ -101,13 +101,13 @@ measure-bursts *ARGUMENTS:
 measure-bytes *ARGUMENTS: tools
     cargo build --release --locked
     scripts/build-python --release
-    benchmarks/bytes target/release/infinicache {{ARGUMENTS}}
+    benchmarks/loads/bytes target/release/infinicache {{ARGUMENTS}}
 
 # Compare disk nodes with memory nodes and with fio
 measure-disks *ARGUMENTS: tools
     cargo build --release --locked
     scripts/build-python --release
-    benchmarks/disks target/release/infinicache {{ARGUMENTS}}
+    benchmarks/loads/disks target/release/infinicache {{ARGUMENTS}}
 
 # Run MLPerf Storage's DLIO, scaled down, against the S3 gateway and MinIO; benchmarks/dlio names the two checkouts
 measure-dlio DLIO HARNESS *ARGUMENTS: tools
@@ -145,7 +145,7 @@ measure-fills *ARGUMENTS:
 measure-files *ARGUMENTS:
     cargo build --release --locked
     scripts/build-python --release
-    benchmarks/files target/release/infinicache --package target/python {{ARGUMENTS}}
+    benchmarks/loads/files target/release/infinicache --package target/python {{ARGUMENTS}}
 
 # Compare the Python package with the Rust library and the Run:ai model streamer
 measure-python *ARGUMENTS: tools
