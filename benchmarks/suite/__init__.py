@@ -1,1 +1,1 @@
-"""The parts of benchmarks/valkey. Each has `ROWS`, and `measure`, which yields their results."""
+"""The code that the benchmarks share."""

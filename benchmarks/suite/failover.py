@@ -1,4 +1,4 @@
-"""The published runs of benchmarks/failover."""
+"""The published runs of benchmarks/operations/failover."""
 
 import collections
 import os
@@ -24,7 +24,7 @@ def measure(options, rows):
     for row in rows:
         objects, times = max(1, row.objects // options.shrink), min(options.rounds, row.most_rounds or options.rounds)
         flags = f"--kinds {row.kind} --objects {objects} --times {times}"
-        words = [sys.executable, Path(__file__).parents[1] / "failover", options.binary, *flags.split()]
+        words = [sys.executable, Path(__file__).parents[1] / "operations/failover", options.binary, *flags.split()]
         line = finish(spawn(words, stdout=subprocess.PIPE, env={**os.environ, "PATH": path}), 180 * times).strip()
         progress(f"failover/{line}")
         median, worst, counts = re.search(r"median (\S+) s, worst (\S+) s; (.*)", line).groups()

@@ -26,7 +26,6 @@ class Worker:
             "AWS_SECRET_ACCESS_KEY": secret,
             "AWS_REGION": "us-east-1",
             "AWS_EC2_METADATA_DISABLED": "true",
-            "RUNAI_STREAMER_S3_USE_VIRTUAL_ADDRESSING": "0",
             # As under torchrun. Idle OpenMP threads would spin.
             "OMP_NUM_THREADS": "1",
             "PYTHONPATH": f"{package}:{TARGET}/rivals",
@@ -41,7 +40,7 @@ class Worker:
         self.reply("start")
 
     def run(self, request: str, url: str) -> dict[str, float]:
-        """Returns the `seconds`, `cpu` and `memory` of a request such as `save`, `load` or `delete`."""
+        """Returns the `seconds` and `cpu` of a request such as `save` or `load`."""
         print(json.dumps([request, url]), file=self.process.stdin, flush=True)
         return self.reply(f"{request} {url}")
 

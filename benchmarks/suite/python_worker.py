@@ -5,28 +5,18 @@
 
 import json
 import os
-import re
 import sys
 import time
 import warnings
-from pathlib import Path
 from typing import Any
 
 import infinicache.checkpoint
-import infinicache.safetensors
-import s3fs
-import safetensors.torch
 import torch
 import torch.distributed.checkpoint as dcp
-from runai_model_streamer import SafetensorsStreamer
 
 # A transformer's layer of 32 MiB: attention, the feed-forward network and two norms.
 LAYER = [(1024, 1024)] * 4 + [(4096, 1024)] * 3 + [(1024,)] * 2
 Tensors = dict[str, torch.Tensor]
-
-
-def status_bytes(field: str) -> int:
-    return int(re.findall(rf"{field}:\s*(\d+)", Path("/proc/self/status").read_text())[0]) << 10
 
 
 def random_tensor(shape: tuple[int, ...]) -> torch.Tensor:
@@ -41,7 +31,6 @@ class Work:
         torch.manual_seed(0)
         self.state = {f"weight{it}": random_tensor(shape) for it, shape in enumerate(LAYER * max(1, size >> 25))}
         self.targets: Tensors = {}
-        self.buffer = bytearray()
         self.client = infinicache.Client()
 
     def connect(self, url: str) -> None:
@@ -65,38 +54,16 @@ class Work:
         dcp.load(self.targets, storage_reader=self.storage(url, writes=False))
         return self.targets
 
-    def delete(self, url: str) -> None:
-        s3fs.S3FileSystem(use_listings_cache=False).rm(url.partition("://")[2], recursive=True)
-
-    def save_model(self, url: str) -> None:
-        self.client.put(url, safetensors.torch.save(self.state))
-
-    def load_model(self, url: str) -> Tensors:
-        if not url.startswith("s3:"):
-            return infinicache.safetensors.load(url)
-        with SafetensorsStreamer() as streamer:
-            streamer.stream_file(url)
-            return dict(streamer.get_tensors())
-
-    def read(self, url: str) -> None:
-        self.buffer = self.buffer or bytearray(self.client.stat(url).size)
-        self.client.read_into(url, self.buffer)
-
     def measure(self, request: str, url: str) -> dict[str, float]:
-        """Runs a request. Returns its times, and its peak memory beyond the tensors."""
+        """Runs a request, and returns its times."""
         if request == "load":
             self.targets = self.targets or {name: torch.empty_like(it) for name, it in self.state.items()}
             for tensor in self.targets.values():
                 tensor.zero_()
-        # Resets the peak.
-        Path("/proc/self/clear_refs").write_text("5")
-        memory = status_bytes("VmRSS")
         cpu = time.process_time()
         began = time.perf_counter()
         loaded: Any = getattr(self, request)(url)
         result = {"seconds": time.perf_counter() - began, "cpu": time.process_time() - cpu}
-        new = sum(it.nbytes for it in loaded.values()) if request == "load_model" else 0
-        result["memory"] = status_bytes("VmHWM") - memory - new
         if loaded is not None:
             for name, tensor in self.state.items():
                 assert torch.equal(loaded[name].view(torch.int64), tensor.view(torch.int64)), f"{name} differs"

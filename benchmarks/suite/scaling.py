@@ -173,7 +173,7 @@ def measure(options, rows):
 
 def main():
     if os.getpid() != 1:
-        sys.exit("run benchmarks/valkey --rows scaling")
+        sys.exit("run just measure valkey-scaling")
     settings, rows = json.loads(sys.argv[1])
     try:
         for result in measure_inside(argparse.Namespace(**settings), [Row(*row) for row in rows], Processes()):
