@@ -85,8 +85,12 @@ fn select(
         drawn,
         existing,
         width,
+        domains: [
+            Domains::new(candidates, existing, |node| &node.host),
+            Domains::new(candidates, existing, |node| &node.zone),
+        ],
     };
-    let [host, zone] = [HOST, ZONE].map(|domain| placement.bound(domain, parity.max(1)));
+    let [host, zone] = [HOST, ZONE].map(|kind| placement.bound(kind, parity.max(1)));
     let bounds = [[host, zone], [host, None], [None, None]];
     let ([host, zone], placed) = bounds
         .into_iter()
@@ -95,11 +99,41 @@ fn select(
     Some(tighter.unwrap_or(placed))
 }
 
-/// A kind of failure domain, as a function that returns a node's domain name.
-type Domain = fn(&Candidate) -> &str;
+/// The kinds of failure domains, as indexes of [`Placement::domains`].
+const HOST: usize = 0;
+const ZONE: usize = 1;
 
-const HOST: Domain = |candidate| &candidate.host;
-const ZONE: Domain = |candidate| &candidate.zone;
+/// The number of the domain of nodes that name none.
+const UNKNOWN: usize = 0;
+
+/// The hosts or the zones of the nodes, as small numbers. A write looks each one up many times.
+struct Domains {
+    of_candidates: Vec<usize>,
+    of_existing: Vec<usize>,
+    count: usize,
+}
+
+impl Domains {
+    fn new<'a>(
+        candidates: &'a [Candidate],
+        existing: &'a [Candidate],
+        name_of: fn(&Candidate) -> &str,
+    ) -> Self {
+        let mut numbers: IdMap<&str, usize> = IdMap::default();
+        let mut number_of = |node: &'a Candidate| match name_of(node) {
+            "" => UNKNOWN,
+            name => {
+                let next = numbers.len() + 1;
+                *numbers.entry(name).or_insert(next)
+            }
+        };
+        Self {
+            of_candidates: candidates.iter().map(&mut number_of).collect(),
+            of_existing: existing.iter().map(&mut number_of).collect(),
+            count: numbers.len() + 1,
+        }
+    }
+}
 
 /// The limit on an object's chunks in one failure domain.
 enum Limit<'a> {
@@ -109,20 +143,20 @@ enum Limit<'a> {
     /// For nodes of `rank`, the domain's entry in `of` plus `more`. Lower ranks are unlimited, and
     /// higher ranks are excluded.
     Quota {
-        of: &'a IdMap<&'a str, usize>,
+        of: &'a [usize],
         more: usize,
         rank: u8,
     },
 }
 
 impl Limit<'_> {
-    fn is_reached(&self, candidate: &Candidate, name: &str, chunks: usize) -> bool {
+    fn is_reached(&self, candidate: &Candidate, domain: usize, chunks: usize) -> bool {
         match self {
             Self::Any => false,
-            Self::Bound(most) => name.is_empty() || chunks >= *most,
+            Self::Bound(most) => domain == UNKNOWN || chunks >= *most,
             Self::Quota { of, more, rank } => match candidate.rank.cmp(rank) {
                 Ordering::Less => false,
-                Ordering::Equal => chunks >= of.get(name).copied().unwrap_or(0) + more,
+                Ordering::Equal => chunks >= of[domain] + more,
                 Ordering::Greater => true,
             },
         }
@@ -135,13 +169,14 @@ struct Placement<'a> {
     drawn: Vec<usize>,
     existing: &'a [Candidate],
     width: usize,
+    domains: [Domains; 2],
 }
 
 impl Placement<'_> {
     /// Returns `most` as the limit per domain, or `None` if no candidate's domain is known.
-    fn bound(&self, domain: Domain, most: usize) -> Option<usize> {
-        let is_known = |candidate: &Candidate| !domain(candidate).is_empty();
-        self.candidates.iter().any(is_known).then_some(most)
+    fn bound(&self, kind: usize, most: usize) -> Option<usize> {
+        let mut domains = self.domains[kind].of_candidates.iter();
+        domains.any(|&domain| domain != UNKNOWN).then_some(most)
     }
 
     /// Selects candidates within the bounds on hosts and zones, or returns `None` if there are too
@@ -155,7 +190,7 @@ impl Placement<'_> {
         // Do not use a higher rank just to balance the domains.
         let rank = self.rank(&placed);
         let chunks = self.width + self.existing.len();
-        let quotas = [HOST, ZONE].map(|domain| self.quotas(domain, rank, chunks));
+        let quotas = [HOST, ZONE].map(|kind| self.quotas(kind, rank, chunks));
         let evenly = |more: usize| {
             let limit = |at: usize| match bounds[at] {
                 Some(most) => Limit::Bound(most),
@@ -181,7 +216,7 @@ impl Placement<'_> {
     fn below(&self, most: usize, zone: Option<usize>, rank: u8) -> Option<Vec<usize>> {
         let chunks = self.width + self.existing.len();
         // Shares in halves of a chunk, so that one of up to 1.5 counts as 1.
-        let largest = self.quotas(HOST, rank, 2 * chunks).into_values().max()? / 2;
+        let largest = self.quotas(HOST, rank, 2 * chunks).into_iter().max()? / 2;
         (largest.max(1)..most)
             .filter_map(|most| self.within([Some(most), zone]))
             .find(|placed| self.rank(placed) <= rank)
@@ -190,10 +225,10 @@ impl Placement<'_> {
     /// Selects candidates in draw order. Returns `None` if too few are within the limits on hosts
     /// and zones.
     fn fill(&self, limits: [Limit<'_>; 2]) -> Option<Vec<usize>> {
-        let mut chunks = [HOST, ZONE].map(|domain| {
-            let mut chunks: IdMap<&str, usize> = IdMap::default();
-            for candidate in self.existing {
-                *chunks.entry(domain(candidate)).or_default() += 1;
+        let mut chunks = self.domains.each_ref().map(|domains| {
+            let mut chunks = vec![0; domains.count];
+            for &domain in &domains.of_existing {
+                chunks[domain] += 1;
             }
             chunks
         });
@@ -203,16 +238,15 @@ impl Placement<'_> {
                 break;
             }
             let candidate = &self.candidates[index];
-            let names = [HOST, ZONE].map(|domain| domain(candidate));
-            let is_full = |at: usize| {
-                let there = chunks[at].get(names[at]).copied().unwrap_or(0);
-                limits[at].is_reached(candidate, names[at], there)
+            let domains = [HOST, ZONE].map(|kind| self.domains[kind].of_candidates[index]);
+            let is_full = |kind: usize| {
+                limits[kind].is_reached(candidate, domains[kind], chunks[kind][domains[kind]])
             };
-            if is_full(0) || is_full(1) {
+            if is_full(HOST) || is_full(ZONE) {
                 continue;
             }
-            for (chunks, name) in chunks.iter_mut().zip(names) {
-                *chunks.entry(name).or_default() += 1;
+            for (chunks, domain) in chunks.iter_mut().zip(domains) {
+                chunks[domain] += 1;
             }
             placed.push(index);
         }
@@ -221,16 +255,17 @@ impl Placement<'_> {
 
     /// Returns each domain's share of `chunks`, in proportion to its free memory and rounded up.
     /// Nodes above `rank` are ignored.
-    fn quotas(&self, domain: Domain, rank: u8, chunks: usize) -> IdMap<&str, usize> {
-        let taking = self.candidates.iter().filter(|it| it.rank <= rank);
-        let mut free: IdMap<&str, u128> = IdMap::default();
-        for candidate in taking.chain(self.existing) {
-            *free.entry(domain(candidate)).or_default() += u128::from(candidate.free);
+    fn quotas(&self, kind: usize, rank: u8, chunks: usize) -> Vec<usize> {
+        let domains = &self.domains[kind];
+        let candidates = self.candidates.iter().zip(&domains.of_candidates);
+        let taking = candidates.filter(|(candidate, _)| candidate.rank <= rank);
+        let mut free = vec![0; domains.count];
+        for (node, &domain) in taking.chain(self.existing.iter().zip(&domains.of_existing)) {
+            free[domain] += u128::from(node.free);
         }
-        let total = free.values().sum::<u128>().max(1);
+        let total = free.iter().sum::<u128>().max(1);
         let quota = |free: u128| (free * chunks as u128).div_ceil(total) as usize;
-        let quotas = free.into_iter();
-        quotas.map(|(name, free)| (name, quota(free))).collect()
+        free.into_iter().map(quota).collect()
     }
 }
 
