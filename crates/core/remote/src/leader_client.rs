@@ -426,6 +426,7 @@ impl LeaderClient {
 
     /// Waits until all background notifications have been delivered or have failed.
     pub async fn flush(&self) {
+        self.send_reports();
         let all = self
             .shared
             .messages

@@ -7,7 +7,6 @@ use std::{mem, time::Duration};
 use bytes::Bytes;
 use infinicache_wire::{
     control::{Capability, PageReply},
-    pages::FetchRequest,
     read_sources::SourceBytes,
 };
 use tokio::time;
@@ -20,7 +19,7 @@ use crate::{
 /// How long counts wait for others. 128 fronts that each read 4 files then send 5,000 reports a second.
 const DELAY: Duration = Duration::from_millis(100);
 
-/// The most objects with unsent counts, which is what 100,000 reads a second bring. Further counts are dropped.
+/// The most objects with unsent counts, which is what 100,000 reads a second bring. Those of further objects are dropped.
 const MAX_OBJECTS: usize = 10_000;
 
 impl LeaderClient {
@@ -54,16 +53,17 @@ impl LeaderClient {
 
     /// Adds a failed request to an origin to the leader's statistics.
     pub(crate) fn report_failed_fetch(&self, database: Option<u8>, key: &Bytes) {
-        self.count(database, key, |counts| counts.has_failed = true);
+        self.count(database, key, |counts| counts.failures += 1);
     }
 
     fn count(&self, database: Option<u8>, key: &Bytes, update: impl FnOnce(&mut Counts)) {
+        let object = (database, key.clone());
         let mut unsent = self.unsent_reports().lock();
-        if unsent.len() >= MAX_OBJECTS {
+        if unsent.len() >= MAX_OBJECTS && !unsent.contains_key(&object) {
             return;
         }
         let is_first = unsent.is_empty();
-        update(unsent.entry((database, key.clone())).or_default());
+        update(unsent.entry(object).or_default());
         drop(unsent);
         if is_first {
             let client = self.clone();
@@ -74,18 +74,20 @@ impl LeaderClient {
         }
     }
 
-    fn send_reports(&self) {
+    /// Sends the counts in the background, without further delay.
+    pub(crate) fn send_reports(&self) {
         let unsent = mem::take(&mut *self.unsent_reports().lock());
-        let commands = Vec::from_iter(unsent.into_iter().map(|((database, key), counts)| {
-            let report = FetchRequest::Report {
-                bytes: counts.fetched,
-                failed: counts.has_failed,
-                database,
-                read: None,
-                delivered: counts.delivered,
-            };
-            fetch_command(&key, report)
-        }));
+        if unsent.is_empty() {
+            return;
+        }
+        let mut commands = Vec::new();
+        for ((database, key), counts) in unsent {
+            commands.extend(
+                counts
+                    .into_reports(database)
+                    .map(|report| fetch_command(&key, report)),
+            );
+        }
         let client = self.clone();
         self.notify(async move {
             let replies = client.control().query_each::<PageReply>(&commands).await;
