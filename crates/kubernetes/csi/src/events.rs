@@ -34,6 +34,9 @@ const FIRST_REPORT: Duration = Duration::from_secs(3);
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const CHECKS_PER_REPORT: u32 = 3;
 
+/// The reason of the event that shows a volume's progress.
+const FETCHING: &str = "Fetching";
+
 /// The writer of pods' events.
 pub(crate) struct PodEvents {
     /// `None` outside a cluster.
@@ -58,7 +61,7 @@ impl PodEvents {
         let mut count = 0;
         loop {
             count += 1;
-            let event = self.event(volume, "Fetching", &describe(), count, &started);
+            let event = self.event(volume, FETCHING, &describe(), count, &started);
             write(api.clone(), event).await;
             for _ in 0..CHECKS_PER_REPORT {
                 if is_deleted(api, pod).await {
@@ -100,11 +103,16 @@ impl PodEvents {
     ) -> Value {
         let pod = &volume.pod;
         let id = &id_of(&volume.target)[..32];
+        // A fill that spans an update of the plug-in continues the event that the earlier release has named.
+        let name = match reason {
+            FETCHING => format!("infinicache-{id}"),
+            _ => format!("infinicache-{id}-{}", reason.to_lowercase()),
+        };
         json!({
             "apiVersion": "v1",
             "kind": "Event",
             "metadata": {
-                "name": format!("infinicache-{id}-{}", reason.to_lowercase()),
+                "name": name,
                 "namespace": pod.namespace,
             },
             "involvedObject": {
