@@ -5,7 +5,6 @@
 use std::{
     io,
     pin::Pin,
-    sync::Arc,
     task::{Context, Poll, ready},
 };
 
@@ -20,8 +19,7 @@ use crate::{
     ReadHalf, Stream, WriteHalf, migrate,
     read_ahead::ReadAhead,
     records::{reader::RecordReader, writer::RecordWriter},
-    renew,
-    zero_copy::{self, PageSender, Referring},
+    renew, zero_copy,
 };
 
 /// The read half of a plain or TLS connection.
@@ -115,14 +113,6 @@ impl MaybeTlsWriter {
     pub fn into_copying(self) -> Box<dyn AsyncWrite + Send + Unpin> {
         match self {
             Self::Plain(half) => Box::new(half),
-            other => Box::new(other),
-        }
-    }
-
-    /// Returns a writer that sends all long slices through `sender`, unless it must encrypt them.
-    pub fn into_referring(self, sender: Arc<PageSender>) -> Box<dyn AsyncWrite + Send + Unpin> {
-        match self {
-            Self::Plain(socket) => Box::new(Referring { socket, sender }),
             other => Box::new(other),
         }
     }

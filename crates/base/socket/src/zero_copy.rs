@@ -3,11 +3,9 @@
 use std::{
     io::{self, IoSlice},
     pin::Pin,
-    sync::Arc,
     task::{Context, Poll},
 };
 
-pub use infinicache_zero_copy::PageSender;
 use tokio::{io::AsyncWrite, net::TcpStream};
 
 use crate::WriteHalf;
@@ -34,42 +32,5 @@ pub(crate) fn poll_write(
             infinicache_zero_copy::poll_write(socket, context, slices)
         }
         _ => Pin::new(half).poll_write_vectored(context, slices),
-    }
-}
-
-/// A write half that sends its long slices through a [`PageSender`].
-pub(crate) struct Referring {
-    pub(crate) socket: WriteHalf,
-    pub(crate) sender: Arc<PageSender>,
-}
-
-impl AsyncWrite for Referring {
-    fn poll_write(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        self.poll_write_vectored(context, &[IoSlice::new(bytes)])
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        slices: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        match tcp(&self.socket) {
-            Some(socket) if infinicache_zero_copy::may_gain(slices) => {
-                self.sender.poll_write(socket, context, slices)
-            }
-            _ => Pin::new(&mut self.socket).poll_write_vectored(context, slices),
-        }
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_shutdown(context)
     }
 }

@@ -83,57 +83,11 @@ pub fn poll_write(
     context: &mut Context<'_>,
     slices: &[IoSlice<'_>],
 ) -> Poll<io::Result<usize>> {
-    poll_splice(socket, context, slices, None)
-}
-
-/// A sender of all long slices by reference, whoever owns them.
-///
-/// The socket sends what their pages contain at that time. So keep them unchanged until the peer has replied, and use
-/// this only if it has their checksums and may see the process's other data, should the connection break first.
-///
-/// It has its own pipes, which a forked process does not use.
-#[derive(Debug, Default)]
-pub struct PageSender {
-    #[cfg(target_os = "linux")]
-    pipes: pipes::Pipes,
-}
-
-impl PageSender {
-    /// Writes like `poll_write_vectored`.
-    pub fn poll_write(
-        &self,
-        socket: &TcpStream,
-        context: &mut Context<'_>,
-        slices: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        poll_splice(socket, context, slices, Some(self))
-    }
-
-    /// Closes the pipes that are not in use, which leaves them to the user's other processes.
-    pub fn close_pipes(&self) {
-        #[cfg(target_os = "linux")]
-        self.pipes.close_unused();
-    }
-}
-
-#[cfg_attr(
-    not(target_os = "linux"),
-    allow(unused_variables, reason = "copies everything")
-)]
-fn poll_splice(
-    socket: &TcpStream,
-    context: &mut Context<'_>,
-    slices: &[IoSlice<'_>],
-    sender: Option<&PageSender>,
-) -> Poll<io::Result<usize>> {
     loop {
         ready!(socket.poll_write_ready(context))?;
         #[cfg(target_os = "linux")]
-        let written = socket.try_io(tokio::io::Interest::WRITABLE, || match sender {
-            Some(PageSender { pipes }) => {
-                splice::write(socket, slices, pipes, &SENT_BYTES, |all| Some((0, all)))
-            }
-            None => splice::write(socket, slices, &PIPES, &SENT_BYTES, registry::share),
+        let written = socket.try_io(tokio::io::Interest::WRITABLE, || {
+            splice::write(socket, slices, &PIPES, &SENT_BYTES)
         });
         #[cfg(not(target_os = "linux"))]
         let written = socket.try_write_vectored(slices);

@@ -31,7 +31,7 @@ pub(crate) struct Pipe {
     pub(crate) null: File,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Pipes {
     /// Empty pipes, each with whether it has been used since the last [`Self::close_idle`].
     unused: Mutex<Vec<(Pipe, bool)>>,
@@ -92,11 +92,6 @@ impl Pipes {
         self.unused
             .lock()
             .retain_mut(|(_, was_used)| std::mem::take(was_used));
-    }
-
-    /// Closes all pipes that no write has taken.
-    pub(crate) fn close_unused(&self) {
-        self.unused.lock().clear();
     }
 
     /// Records that the kernel does not splice for this process.

@@ -12,16 +12,16 @@ use rustix::{
     pipe::{IoSliceRaw, SpliceFlags, splice, vmsplice},
 };
 
-use crate::pipes::{Pipe, Pipes};
+use crate::{
+    pipes::{Pipe, Pipes},
+    registry,
+};
 
 /// The size of a slice below which it is not looked up. The rest of a partial write may be short.
 const MIN_SLICE_BYTES: usize = 32 << 10;
 
 /// The maximum number of slices in one system call.
 const MAX_SLICES: usize = 1024;
-
-/// A function that returns the part of a long slice to send by reference, and its offset.
-type Share = fn(&[u8]) -> Option<(usize, &[u8])>;
 
 enum Failure {
     Socket(Errno),
@@ -35,7 +35,6 @@ pub(crate) fn write(
     slices: &[IoSlice<'_>],
     pipes: &Pipes,
     shared: &AtomicU64,
-    share: Share,
 ) -> io::Result<usize> {
     let socket = socket.as_fd();
     let slices = &slices[..slices.len().min(MAX_SLICES)];
@@ -43,7 +42,7 @@ pub(crate) fn write(
     let first = if pipes.is_forbidden() {
         None
     } else {
-        long.find_map(|at| Some((at, share(&slices[at])?)))
+        long.find_map(|at| Some((at, registry::share(&slices[at])?)))
     };
     let Some((at, (offset, pages))) = first else {
         return copy(socket, slices, SendFlags::empty());

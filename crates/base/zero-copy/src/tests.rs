@@ -48,7 +48,7 @@ fn bytes_are_copied_if_the_kernel_refuses() {
     let shared = AtomicU64::new(0);
     let mut rest = &mut [IoSlice::new(b"head"), IoSlice::new(&unit)][..];
     while !rest.is_empty() {
-        let written = write(&sender, rest, &pipes, &shared, share).unwrap();
+        let written = write(&sender, rest, &pipes, &shared).unwrap();
         IoSlice::advance_slices(&mut rest, written);
     }
     drop(sender);

@@ -12,9 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use infinicache_zero_copy::{
-    PageSender, close_idle_pipes, poll_write, register, sent_bytes, spare,
-};
+use infinicache_zero_copy::{close_idle_pipes, poll_write, register, sent_bytes, spare};
 use libtest_mimic::{Arguments, Trial};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -38,10 +36,6 @@ fn main() -> ExitCode {
         trial(
             "threads_share_a_pipe_that_closes_when_idle",
             threads_share_a_pipe_that_closes_when_idle,
-        ),
-        trial(
-            "page_sender_copies_only_short_slices_and_closes_its_pipes",
-            page_sender_copies_only_short_slices_and_closes_its_pipes,
         ),
         #[cfg(target_os = "linux")]
         trial(
@@ -174,31 +168,6 @@ async fn broken_connection_leaves_nothing_for_the_next_one() {
 #[tokio::main(flavor = "current_thread")]
 async fn transfer_unit(unit: &[u8]) -> u64 {
     transfer(&[unit]).await
-}
-
-#[tokio::main(flavor = "current_thread")]
-async fn page_sender_copies_only_short_slices_and_closes_its_pipes() {
-    let (socket, mut receiver) = connection().await;
-    let (sender, unit) = (PageSender::default(), pattern(20 << 20));
-    let (sent_before, pipes_before) = (sent_bytes(), pipe_descriptors());
-    let parts = [b"head", &unit[1..], b"tail"];
-    let sending = async {
-        let mut rest = &mut parts.map(IoSlice::new)[..];
-        while !rest.is_empty() {
-            let written = poll_fn(|context| sender.poll_write(&socket, context, rest)).await;
-            IoSlice::advance_slices(&mut rest, written.unwrap());
-        }
-    };
-    let mut received = vec![0; unit.len() + 7];
-    tokio::join!(sending, receiver.read_exact(&mut received))
-        .1
-        .unwrap();
-    assert!(received == parts.concat());
-    // The rest of a partial write may be short.
-    assert!(sent_bytes() - sent_before > unit.len() as u64 - (32 << 10) - 1);
-    assert!(pipe_descriptors() > pipes_before);
-    sender.close_pipes();
-    assert_eq!(pipe_descriptors(), pipes_before);
 }
 
 fn pipe_descriptors() -> usize {

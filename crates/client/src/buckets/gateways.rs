@@ -124,9 +124,9 @@ impl Gateways {
             other_server: OnceLock::new(),
             read_totals: Mutex::default(),
             no_batches_until: Mutex::default(),
-            nodes: options.is_direct.then(|| {
-                NodeLinks::new(Budget::new(options.budget), is_tls).sending_by_reference()
-            }),
+            nodes: options
+                .is_direct
+                .then(|| NodeLinks::new(Budget::new(options.budget), is_tls)),
             options,
             runtime,
             announcing: tokio::sync::Mutex::default(),

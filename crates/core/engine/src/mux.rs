@@ -102,12 +102,6 @@ impl Mux {
         }
     }
 
-    /// Keeps each unit that is sent until its reply, also after its call has ended. That is for a writer that gives
-    /// the socket references to them.
-    pub fn keep_sent_units(&self) {
-        self.shared().slots().sent_units.get_or_insert_default();
-    }
-
     /// Waits until the connection is closed.
     pub async fn closed(&self) {
         self.shared().closed.cancelled().await;

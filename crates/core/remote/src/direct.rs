@@ -17,7 +17,7 @@ use std::{
     ops::Range,
     pin::pin,
     sync::{
-        Arc, OnceLock,
+        Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, Instant},
@@ -33,7 +33,6 @@ use infinicache_host::{
     boxed, clock,
     hash::{HashMap, IdMap},
 };
-use infinicache_socket::zero_copy::PageSender;
 use infinicache_wire::{
     ChunkId, MemberId, Reply, Request, WriteId,
     control::{Opened, Route},
@@ -71,8 +70,6 @@ pub(crate) struct Direct {
     head_start: Duration,
     /// True if routes without a fingerprint are ignored.
     must_encrypt: bool,
-    /// Set if units are sent by reference.
-    page_sender: OnceLock<Arc<PageSender>>,
     /// When all routes of an operation were last ignored.
     last_ignored: Mutex<Option<Instant>>,
     runtime: Handle,
@@ -185,7 +182,6 @@ impl Direct {
             last_early_id: AtomicU64::new(0),
             head_start,
             must_encrypt,
-            page_sender: OnceLock::new(),
             last_ignored: Mutex::default(),
             runtime: Handle::current(),
         })
@@ -409,12 +405,7 @@ impl Direct {
             peers.clear();
         }
         let (address, fingerprint) = key.clone();
-        let peer = Peer::new(
-            address,
-            fingerprint,
-            self.head_start,
-            self.page_sender.get().cloned(),
-        );
+        let peer = Peer::new(address, fingerprint, self.head_start);
         peers.insert(key, peer.clone());
         peer
     }

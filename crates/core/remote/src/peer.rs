@@ -8,7 +8,7 @@ use std::{
 
 use infinicache_engine::{Mux, MuxLink, NodeLink};
 use infinicache_host::{clock, hash::IdMap, random, task, watch};
-use infinicache_socket::{Keepalive, link::LinkStream, zero_copy::PageSender};
+use infinicache_socket::{Keepalive, link::LinkStream};
 use infinicache_wire::{
     ByeReason, Decoder, Frame, MemberId, Reply, Request, WriteId,
     token::{Permission, Token},
@@ -42,7 +42,6 @@ pub(crate) struct Peer {
     fingerprint: Option<String>,
     /// How long requests wait for a new connection.
     head_start: Duration,
-    page_sender: Option<Arc<PageSender>>,
     state: Mutex<PeerState>,
     /// Signaled when a connection attempt finishes.
     dialled: watch::Sender<()>,
@@ -72,13 +71,11 @@ impl Peer {
         address: String,
         fingerprint: Option<String>,
         head_start: Duration,
-        page_sender: Option<Arc<PageSender>>,
     ) -> Arc<Self> {
         Arc::new(Self {
             address,
             fingerprint,
             head_start,
-            page_sender,
             state: Mutex::default(),
             dialled: watch::Sender::new(()),
             refused_at: Arc::default(),
@@ -219,19 +216,13 @@ impl Peer {
         self.dialled.send_replace(());
         match stream {
             Ok(stream) => {
-                let writer = match self.page_sender.clone() {
-                    Some(sender) => stream.writer.into_referring(sender),
-                    None => stream.writer.into_copying(),
-                };
+                let writer = stream.writer.into_copying();
                 let refused_at = self.refused_at.clone();
                 let unsolicited = move |frame: Frame| match ByeReason::from_frame(&frame) {
                     Some(ByeReason::Busy) => *refused_at.lock() = Some(clock::now()),
                     _ => debug!(kind = ?frame.header.kind, "ignoring unsolicited frame"),
                 };
                 let mux = Mux::start(stream.reader, writer, Decoder::new(), unsolicited);
-                if self.page_sender.is_some() {
-                    mux.keep_sent_units();
-                }
                 mux.post(first);
                 state.linked = Some(Linked {
                     // The member ID is unused on a direct link.

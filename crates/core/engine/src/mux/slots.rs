@@ -8,7 +8,6 @@ use std::{
     time::Instant,
 };
 
-use bytes::Bytes;
 use infinicache_host::hash::IdMap;
 use infinicache_wire::{Frame, Kind, Outbox, Reply, frame::NO_REPLY_ID};
 use tokio::sync::OwnedSemaphorePermit;
@@ -40,8 +39,6 @@ pub(super) struct Slots {
     written: u64,
     /// The callers that wait for the next write.
     awaiting_write: Vec<Waker>,
-    /// The units that the socket may refer to, by the ID of their request, if they are kept.
-    pub(super) sent_units: Option<IdMap<u32, Bytes>>,
     /// The number of queued frames that have no slot.
     posted: usize,
     /// Piggybacked frames that the peer may not have read, each with the preceding request's ID.
@@ -236,9 +233,6 @@ impl Slots {
         self.taken += count as u64;
         for frame in self.queue.drain(..count) {
             self.posted -= usize::from(frame.header.id == NO_REPLY_ID);
-            if let (Some(sent), Kind::Put) = (&mut self.sent_units, frame.header.kind) {
-                sent.insert(frame.header.id, frame.payload.clone());
-            }
             outbox.push(frame);
         }
         (self.is_due, self.due_at) = (!self.queue.is_empty(), None);
@@ -273,9 +267,6 @@ impl Slots {
     pub(super) fn on_reply(&mut self, id: u32, reply: Reply) {
         if id != NO_REPLY_ID {
             self.last_answered = id;
-        }
-        if let Some(sent) = &mut self.sent_units {
-            sent.remove(&id);
         }
         let made = if let Some(slot) = self.slots.get_mut(&id) {
             slot.answer(reply)
@@ -354,7 +345,6 @@ impl Slots {
         }
         (self.is_closed, self.waiting, self.posted) = (true, 0, 0);
         self.queue.clear();
-        self.sent_units = None;
         // Their places become `Unreachable`.
         self.rounds.clear();
         self.wake_driver();

@@ -560,24 +560,3 @@ async fn repeated_unit_leaves_the_verified_one_alone() {
         wire[100_000] ^= 1;
     }
 }
-
-#[tokio::test(start_paused = true)]
-async fn sent_unit_is_kept_until_its_reply_although_the_call_has_ended() {
-    let (mux, mut peer) = connect();
-    mux.keep_sent_units();
-    let link = mux.link(MEMBER);
-    let request = put(1000);
-    let Request::Put { bytes, .. } = request.clone() else {
-        unreachable!()
-    };
-    assert!(
-        timeout(Duration::from_secs(1), link.call(request))
-            .await
-            .is_err()
-    );
-    assert!(!bytes.is_unique());
-    let request = peer.frame().await.unwrap();
-    peer.answer(&request).await;
-    assert_next_call_works(&link, &mut peer).await;
-    assert!(bytes.is_unique());
-}

@@ -58,14 +58,6 @@ impl NodeLinks {
         }
     }
 
-    /// Sends units from where they are, without a copy. That is not for a process that serves several users: if a link
-    /// breaks, its node may receive what those pages contain later.
-    #[must_use]
-    pub fn sending_by_reference(self) -> Self {
-        self.direct.page_sender.get_or_init(Arc::default);
-        self
-    }
-
     /// Returns false for a while after a transfer had only routes that may not be used.
     pub fn wants_routes(&self) -> bool {
         self.direct.wants_routes()
@@ -205,9 +197,6 @@ impl NodeLinks {
             .direct
             .register(opened.write, Permission::Put, routes, &[]);
         let sent = upload_dyn(&self.transfer(Some(opened)), b"", Some(size), false, source).await;
-        if let Some(sender) = self.direct.page_sender.get() {
-            sender.close_pipes();
-        }
         sent.inspect_err(|_| self.record_failure()).map(drop)
     }
 
