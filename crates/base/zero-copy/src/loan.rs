@@ -5,14 +5,15 @@
 
 #![allow(unsafe_code, reason = "the loan outlives the borrow of its buffer")]
 
-use std::{marker::PhantomData, ptr::NonNull, sync::Arc};
+use std::{marker::PhantomData, ops::Range, ptr::NonNull, sync::Arc};
 
 use parking_lot::Mutex;
 
 use crate::threshold::MIN_BYTES;
 
 tokio::task_local! {
-    static MAY_LEND: ();
+    /// The addresses of the buffers that may be lent.
+    static LENDABLE: Range<usize>;
 }
 
 /// Runs `future` so that its reads receive from the network straight into their buffers, which saves a copy.
@@ -22,7 +23,28 @@ tokio::task_local! {
 /// Other tasks write to such a buffer until the future of its read is dropped. So that future must not be leaked, as
 /// by [`std::mem::forget`], unless the buffer is leaked with it. That also applies to `future` itself.
 pub unsafe fn receive_in_place<F: Future>(future: F) -> impl Future<Output = F::Output> {
-    MAY_LEND.scope((), future)
+    LENDABLE.scope(0..usize::MAX, future)
+}
+
+/// Like [`receive_in_place`], but only for the reads into one buffer, whose [`addresses`] are given.
+///
+/// A safe function uses this for its own buffer. Code of its caller, such as a callback or a log subscriber, may then
+/// run within `future`, and still gets no loan that it could leak.
+///
+/// # Safety
+///
+/// That of [`receive_in_place`], for the reads into that buffer. It must not be freed while `future` can be polled.
+pub unsafe fn receive_only_at<F: Future>(
+    addresses: Range<usize>,
+    future: F,
+) -> impl Future<Output = F::Output> {
+    LENDABLE.scope(addresses, future)
+}
+
+/// Returns the addresses of the bytes of `buffer`.
+pub fn addresses(buffer: &[u8]) -> Range<usize> {
+    let Range { start, end } = buffer.as_ptr_range();
+    start.addr()..end.addr()
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -63,7 +85,9 @@ pub struct Claim(Loan);
 impl<'a> Lender<'a> {
     /// Wraps `buffer`. It has a loan only within [`receive_in_place`], and only if it is large.
     pub fn new(buffer: &'a mut [u8]) -> Self {
-        let is_lent = buffer.len() >= MIN_BYTES && MAY_LEND.try_with(|()| ()).is_ok();
+        let Range { start, end } = addresses(buffer);
+        let is_lendable = |lendable: &Range<usize>| lendable.start <= start && end <= lendable.end;
+        let is_lent = buffer.len() >= MIN_BYTES && LENDABLE.try_with(is_lendable) == Ok(true);
         let memory = Memory(buffer.into());
         Self {
             memory,
@@ -136,5 +160,25 @@ impl Claim {
         if is_valid && *state == State::Claimed {
             *state = State::Verified;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_the_named_buffer_is_lent() {
+        let mut memory = vec![0; 4 * MIN_BYTES];
+        let (before, rest) = memory.split_at_mut(MIN_BYTES);
+        let (own, after) = rest.split_at_mut(2 * MIN_BYTES);
+        let named = addresses(own);
+        let lending = async {
+            let (first, second) = own.split_at_mut(MIN_BYTES);
+            [before, first, second, after].map(|buffer| Lender::new(buffer).loan().is_some())
+        };
+        // SAFETY: each lender is dropped.
+        let lent = unsafe { receive_only_at(named, lending) }.await;
+        assert_eq!(lent, [false, true, true, false]);
     }
 }

@@ -12,7 +12,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, future::BoxFuture, stream};
 use http::{Method, StatusCode};
-use infinicache_engine::{ReadRetry, receive_in_place};
+use infinicache_engine::{ReadRetry, addresses, receive_only_at};
 use infinicache_host::{boxed, clock, task};
 use infinicache_remote::try_allocate;
 use infinicache_wire::{
@@ -85,15 +85,15 @@ impl Bucket {
                 // `vec!` gets zeroed pages for free, but aborts if there are too few.
                 drop(try_allocate(length).map_err(Error::from_engine)?);
                 let mut buffer = vec![0; length as usize];
-                let info = read
-                    .finish(windows::plan(&mut [(start, &mut buffer)]), first)
-                    .await?;
+                let lendable = addresses(&buffer);
+                let ranges = &mut [(start, &mut buffer[..])];
+                let filling = read.finish(windows::plan(ranges), first);
+                // SAFETY: this future owns the buffer, and a read leaks no future.
+                #[allow(unsafe_code, reason = "saves a copy")]
+                let info = unsafe { receive_only_at(lendable, filling) }.await?;
                 Ok((buffer.into(), info))
             };
-            // SAFETY: `reading` owns the buffer, and leaks no future.
-            #[allow(unsafe_code, reason = "saves a copy")]
-            let reading = unsafe { receive_in_place(reading.boxed()) };
-            match reading.await {
+            match reading.boxed().await {
                 Err(error) if etag.is_none() => restart(error, &mut restarts)?,
                 result => return result,
             }

@@ -8,6 +8,7 @@
 
 use std::{
     fs::File,
+    io,
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
     sync::{
@@ -19,6 +20,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, future, stream};
+use infinicache_engine::{addresses, receive_only_at};
 use infinicache_host::{boxed, task};
 use infinicache_wire::s3_direct::MAX_INLINE_BYTES;
 use parking_lot::Mutex;
@@ -29,7 +31,7 @@ use super::{
     manifest::{Digest, FileEntry, total_size},
     options::Event,
     source::Source,
-    tree::cannot,
+    tree::{cannot, start_writeback},
     workspace::Workspace,
 };
 use crate::{
@@ -95,6 +97,16 @@ impl Target {
             Self::Workspace(workspace) => workspace.create(name),
         };
         file.map_err(cannot("open", name))
+    }
+
+    /// Writes `bytes` to `file` at `offset`. It blocks.
+    fn write(&self, file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
+        file.write_all_at(bytes, offset)?;
+        // The disk then works during the transfer, instead of during the sync after it.
+        if matches!(self, Self::Workspace(_)) {
+            start_writeback(file, offset, bytes.len());
+        }
+        Ok(())
     }
 
     /// Returns the workspace, if it needs the [checksum](Workspace::checksum) of `file`.
@@ -283,7 +295,8 @@ impl Fill {
         let files = opening.await?;
         let writing = blocking(move || {
             for (file, entry, bytes) in files {
-                file.write_all_at(&bytes, 0)
+                self.target
+                    .write(&file, &bytes, 0)
                     .map_err(cannot("write", &entry.name))?;
                 if let Some(workspace) = self.target.keeper_of_checksum(&entry) {
                     workspace.set_checksum(&entry, digest::checksum(0, &bytes));
@@ -351,6 +364,15 @@ impl Fill {
             return Ok(());
         };
         let _waiting = self.source.wait_for(Cause::Files);
+        // All times change before the first sync, whose commit of the file system's journal then covers them.
+        let entries = blocking({
+            let workspace = workspace.clone();
+            move || {
+                entries.iter().for_each(|entry| workspace.backdate(entry));
+                Ok(entries)
+            }
+        })
+        .await?;
         let shares = entries.chunks(entries.len().div_ceil(CONCURRENT_SYNCS));
         let syncs = Vec::from_iter(shares.map(|share| {
             let (workspace, share) = (workspace.clone(), share.to_vec());
@@ -431,10 +453,11 @@ impl Transfer {
         } else {
             vec![0; length]
         };
-        // SAFETY: this future owns the buffer, and a read leaks no future.
+        let lendable = addresses(&buffer);
+        let reading = self.read(offset, &mut buffer[..length]);
+        // SAFETY: this future owns the buffer, a read from the cache leaks no future, and a fallback never gets it.
         #[allow(unsafe_code, reason = "saves a copy")]
-        let reading = unsafe { crate::receive_in_place(self.read(offset, &mut buffer[..length])) };
-        reading.await?;
+        unsafe { receive_only_at(lendable, reading) }.await?;
         let _waiting = fill.source.wait_for(Cause::Files);
         // Outside the lock of the file, so that this overlaps with the write of another piece.
         if fill.target.keeper_of_checksum(&self.entry).is_some() {
@@ -443,7 +466,10 @@ impl Transfer {
         }
         let transfer = self.clone();
         let write = move || {
-            let written = transfer.file.write_all_at(&buffer[..length], offset);
+            let written = transfer
+                .fill
+                .target
+                .write(&transfer.file, &buffer[..length], offset);
             written.map_err(cannot("write", &transfer.entry.name))?;
             Ok(buffer)
         };

@@ -12,7 +12,9 @@ use std::{
 };
 
 use rustix::{
-    fs::{self, Access, AtFlags, CWD, FileType, Mode, OFlags, RenameFlags, Stat},
+    fs::{
+        self, Access, AtFlags, CWD, FileType, Mode, OFlags, RenameFlags, Stat, Timespec, Timestamps,
+    },
     io::Errno,
 };
 
@@ -82,6 +84,27 @@ pub(super) fn imitate(file: &File, model: &Metadata, mode: u32) {
     let _ = fchown(file, Some(model.uid()), Some(model.gid()))
         .or_else(|_| fchown(file, None, Some(model.gid())));
     let _ = file.set_permissions(Permissions::from_mode(model.mode() & mode));
+}
+
+/// Makes the kernel begin to write `length` bytes of `file` to its disk, without waiting for that. A later sync
+/// reports any error.
+#[cfg_attr(
+    not(target_os = "linux"),
+    allow(unused_variables, reason = "only Linux has the call")
+)]
+pub(super) fn start_writeback(file: &File, offset: u64, length: usize) {
+    #[cfg(target_os = "linux")]
+    #[allow(unsafe_code, reason = "rustix lacks this call")]
+    // SAFETY: the call takes no pointer, and `file` stays open.
+    unsafe {
+        let descriptor = std::os::fd::AsRawFd::as_raw_fd(file);
+        libc::sync_file_range(
+            descriptor,
+            offset as _,
+            length as _,
+            libc::SYNC_FILE_RANGE_WRITE,
+        );
+    }
 }
 
 impl Tree {
@@ -186,6 +209,23 @@ impl Tree {
             fs::openat(parent, last, flags | SAFELY, Mode::from(0o666)).map(File::from)
         };
         self.at(name, open)
+    }
+
+    /// Sets the time of a file's last change, in seconds since the Unix epoch.
+    pub(super) fn set_modified(&mut self, name: &str, seconds: i64) -> io::Result<()> {
+        let times = Timestamps {
+            last_access: Timespec {
+                tv_sec: 0,
+                tv_nsec: fs::UTIME_OMIT,
+            },
+            last_modification: Timespec {
+                tv_sec: seconds,
+                tv_nsec: 0,
+            },
+        };
+        self.at(name, |parent, last| {
+            fs::utimensat(parent, last, &times, AtFlags::SYMLINK_NOFOLLOW)
+        })
     }
 
     pub(super) fn remove_file(&mut self, name: &str) -> io::Result<()> {

@@ -33,6 +33,9 @@ const NEW: &str = "new";
 /// The seconds without a write after which a partial file counts as abandoned, and not as that of another host.
 const ABANDONED_AFTER: i64 = 60;
 
+/// The seconds by which a file is [backdated](backdate): the coarsest resolution of a file system's times.
+const BACKDATED_BY: u64 = 2;
+
 /// The seconds for which calls that need nothing keep the complete files of an interrupted one.
 const KEPT_FOR: i64 = 24 * 3600;
 
@@ -97,7 +100,7 @@ pub(super) fn tidy(destination: &Path) {
 
 /// Gives a file a time in the past, so that even an edit in this same second changes it.
 fn backdate(file: &File, seconds: u64) -> io::Result<()> {
-    file.set_modified(UNIX_EPOCH + Duration::from_secs(seconds.saturating_sub(2)))
+    file.set_modified(UNIX_EPOCH + Duration::from_secs(seconds.saturating_sub(BACKDATED_BY)))
 }
 
 impl Workspace {
@@ -311,13 +314,19 @@ impl Workspace {
         })
     }
 
+    /// [Backdates](backdate) a filled file, if the file system has times to set.
+    pub(super) fn backdate(&self, file: &FileEntry) {
+        let seconds = clock::unix_seconds().saturating_sub(BACKDATED_BY);
+        let _ = self
+            .tree()
+            .set_modified(&self.partial_name(&file.name), seconds as i64);
+    }
+
     /// Makes a filled file durable, so that it is complete even after a power failure.
     pub(super) fn sync(&self, file: &FileEntry) -> io::Result<()> {
         let opened = self
             .tree()
             .open_file(&self.partial_name(&file.name), OFlags::RDONLY)?;
-        // Some file systems have no times to set.
-        let _ = backdate(&opened, clock::unix_seconds());
         opened.sync_all()
     }
 

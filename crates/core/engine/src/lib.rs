@@ -43,7 +43,7 @@ pub use error::{Error, Refusal};
 pub use hot_cache::{HotCache, HotCacheStats};
 pub use infinicache_erasure::Code;
 pub use infinicache_wire::{Condition, Expiry, Version, WriteOptions};
-pub use infinicache_zero_copy::loan::{Loan, receive_in_place};
+pub use infinicache_zero_copy::loan::{Loan, addresses, receive_in_place, receive_only_at};
 pub use latency::LatencyTracker;
 pub use link::NodeLink;
 pub use mux::{Mux, MuxLink, ask_at_once};
