@@ -251,6 +251,10 @@ impl std::fmt::Debug for TlsClient {
 }
 
 /// Returns the algorithms. A client offers AES-128-GCM first, which is the fastest cipher.
+#[allow(
+    deprecated,
+    reason = "ring has no post-quantum key exchange, but the other provider takes minutes to compile"
+)]
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     let mut provider = ring::default_provider();
     let fastest = ring::cipher_suite::TLS13_AES_128_GCM_SHA256;

@@ -61,7 +61,8 @@ pub(super) struct Web {
     cache: BucketClient,
     role: Role,
     authorization: Option<HeaderValue>,
-    proxies: Matcher,
+    /// `None` for a mirror, which is always reached directly.
+    proxies: Option<Matcher>,
     tls: OnceLock<Result<TlsClient, String>>,
     /// At most one for each site and concurrent request.
     idle: Mutex<Vec<Connection>>,
@@ -116,8 +117,8 @@ impl Web {
             return Err(invalid("the hub's token has invalid characters".into()));
         }
         let proxies = match role {
-            Role::Mirror => Matcher::builder().build(),
-            Role::Hub => Matcher::from_env(),
+            Role::Mirror => None,
+            Role::Hub => Some(Matcher::from_env()),
         };
         Ok(Self {
             base: OnceCell::new_with(base),
@@ -222,7 +223,7 @@ impl Web {
         range: Option<&str>,
     ) -> io::Result<Fetched> {
         let site = site_of(&url);
-        let proxy = self.proxies.intercept(&url);
+        let proxy = self.proxies.as_ref().and_then(|it| it.intercept(&url));
         let mut request = Request::builder()
             .method(method)
             .header(header::HOST, url.authority().map_or("", |it| it.as_str()))

@@ -65,7 +65,12 @@ fn tls_config(authorities: Option<&Path>) -> ClientConfig {
              install ca-certificates or set SSL_CERT_FILE"
         );
     }
-    ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    #[allow(
+        deprecated,
+        reason = "ring has no post-quantum key exchange, but the other provider takes minutes to compile"
+    )]
+    let provider = ring::default_provider();
+    ClientConfig::builder_with_provider(Arc::new(provider))
         .with_safe_default_protocol_versions()
         .expect("ring has ciphers for the default versions")
         .with_root_certificates(roots)
@@ -157,6 +162,10 @@ impl HttpPool {
         let mut tcp = HttpConnector::new();
         tcp.set_nodelay(true);
         tcp.enforce_http(false);
+        #[allow(
+            deprecated,
+            reason = "hyper-util 0.1.21 lacks `build_lossy`, which does the same"
+        )]
         let proxies = Arc::new(proxies.build());
         let connector = Connector { tcp, proxies };
         let tls = HttpsConnectorBuilder::new().with_tls_config(tls);
