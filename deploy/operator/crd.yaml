@@ -1870,7 +1870,7 @@ spec:
                 - name
                 type: object
               capacity:
-                description: Capacity of all memory nodes that the cache may have, including parity
+                description: Space on all memory nodes that the cache may have, including parity
                 type: string
               classes:
                 description: Node counts and usage of the classes other than memory
@@ -1878,7 +1878,7 @@ spec:
                   description: The status of a node class other than memory.
                   properties:
                     capacity:
-                      description: Capacity of all nodes that the class may have, including parity
+                      description: Space on all nodes that the class may have, including parity
                       type: string
                     name:
                       default: ""
@@ -1916,7 +1916,7 @@ spec:
                           type: integer
                       type: object
                     used:
-                      description: Capacity used by values, including parity
+                      description: Space used by values, including parity
                       type: string
                   type: object
                 type: array
@@ -2276,14 +2276,14 @@ spec:
                 format: int32
                 type: integer
               totalCapacity:
-                description: Capacity of the memory nodes and of all other classes, including parity
+                description: Space on the memory nodes and on all other classes, including parity
                 type: string
               totalMaxNodes:
                 description: Maximum number of nodes in all classes
                 format: int32
                 type: integer
               totalUsed:
-                description: Capacity used by values in all classes, including parity
+                description: Space used by values in all classes, including parity
                 type: string
               transfers:
                 description: >-

@@ -12,8 +12,8 @@ from harness import ROOT, WRITES_DOCS
 PAGE = ROOT / "docs/reference/python.md"
 INTRODUCTION = """# Python API
 
-This page is generated from the package's docstrings. The [guide](../guide/python.md) has examples, and lists the \
-exceptions."""
+This page is generated from the package's docstrings. The [guide](../guide/python.md) has examples, and \
+[its behavior](python-behavior.md) lists the exceptions."""
 
 
 def prose(item: Any) -> str:

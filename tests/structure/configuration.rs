@@ -162,7 +162,13 @@ fn shell_examples_parse() {
     let mut seen = 0;
     for (path, text) in documents() {
         let text = text.replace("\\\n", " ");
-        let blocks = text.split("```").skip(1).step_by(2).flat_map(str::lines);
+        // In a console's transcript, the other lines are output.
+        let blocks = text.split("```").skip(1).step_by(2).flat_map(|block| {
+            let is_transcript = block.starts_with("console");
+            block
+                .lines()
+                .filter(move |line| !is_transcript || line.starts_with("$ "))
+        });
         let indented = text.lines().filter(|it| it.starts_with("    "));
         for line in blocks.chain(indented) {
             let Some(words) = words(line) else { continue };

@@ -17,6 +17,11 @@ pub(crate) fn documents() -> Vec<(String, String)> {
     let with_readme = [
         "benchmarks",
         "crates",
+        "benchmarks/checkpoints",
+        "benchmarks/loads",
+        "benchmarks/operations",
+        "benchmarks/origins",
+        "benchmarks/rivals",
         "crates/base/wire",
         "crates/testing/sim",
         "deploy",

@@ -65,6 +65,13 @@ impl Destination {
         })
     }
 
+    /// Returns whether [`Self::open`] would write to standard output or standard error, under whichever name.
+    pub fn is_standard_stream(path: Option<&Path>) -> bool {
+        path.filter(|path| *path != "-").is_none_or(|path| {
+            fs::metadata(path).is_ok_and(|existing| standard_stream(&existing).is_some())
+        })
+    }
+
     /// Returns a handle for writing the contents.
     ///
     /// # Errors

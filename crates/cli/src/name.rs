@@ -321,11 +321,11 @@ pub fn prefer_directory<'a>(name: &Key, rests: impl Iterator<Item = &'a str> + C
     let count = human::count(others, "other object");
     if others > 0 && is_directory {
         exit::notice(format_args!(
-            "{name} is the directory {directory}, without {count} that start with that name"
+            "{name} is the directory {directory}, without {count} with that prefix"
         ));
     } else if others > 0 && is_object {
         exit::notice(format_args!(
-            "{name} also stands for {count} that start with that name"
+            "{name} also stands for {count} with that prefix"
         ));
     }
     if is_directory {

@@ -1,5 +1,5 @@
 //! The API of the first release, where it can coexist with the current one. See
-//! `docs/guide/upgrading.md`.
+//! `docs/reference/compatibility.md`.
 //!
 //! The crate root exports everything here. Deprecated fields are declared with their structs.
 #![allow(deprecated, reason = "deprecated items refer to each other")]

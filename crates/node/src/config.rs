@@ -55,7 +55,7 @@ pub struct Config {
     #[arg(long, env = "K_SERVICE")]
     pub name: String,
 
-    /// Memory capacity, such as 256MiB or 1GiB. By default it is derived from the container's
+    /// Memory for chunks, such as 256MiB or 1GiB. By default it is derived from the container's
     /// memory limit.
     ///
     /// Covers chunks and their metadata. With values of 1 KiB or more, the process uses at most
@@ -72,7 +72,7 @@ pub struct Config {
     )]
     pub directory: Option<PathBuf>,
 
-    /// Disk capacity in --directory. Requires 64 MiB of memory, plus 4 MiB per GiB of disk.
+    /// Disk space for chunks in --directory. Requires 64 MiB of memory, plus 4 MiB per GiB of disk.
     #[arg(
         long,
         env = "INFINICACHE_NODE_DISK",

@@ -1,4 +1,4 @@
-//! Names from earlier releases that are still supported. See `docs/guide/upgrading.md`.
+//! Names from earlier releases that are still supported. See `docs/reference/compatibility.md`.
 
 use infinicache_daemon::deprecated::MetricAliases;
 

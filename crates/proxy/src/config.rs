@@ -71,7 +71,7 @@ pub struct Config {
     pub admin_listen: SocketAddr,
 
     /// Static list of nodes, as NAME=URL,NAME=URL,... Use CLASS/NAME=URL for a class other than
-    /// memory, and CLASS:SIZE/NAME=URL to count a node's capacity before it has run
+    /// memory, and CLASS:SIZE/NAME=URL to count a node's size before it has run
     #[arg(long, env = "INFINICACHE_NODES", value_delimiter = ',')]
     pub nodes: Vec<NodeAddress>,
 
@@ -140,7 +140,7 @@ pub struct Config {
     #[arg(long, env = "INFINICACHE_SMALL_VALUES_BYTES", hide = true)]
     pub small_values_bytes: Option<ByteSize>,
 
-    /// Node capacity to assume until the node reports its own, if neither --nodes nor Kubernetes shows it
+    /// Memory to assume for a node until it reports its own, if neither --nodes nor Kubernetes shows it
     #[arg(long, env = "INFINICACHE_NODE_MEMORY", default_value = "256MiB")]
     pub node_memory: ByteSize,
 

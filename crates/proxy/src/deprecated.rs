@@ -1,4 +1,4 @@
-//! Flags, fields and metrics of earlier releases that still work. See `docs/guide/upgrading.md`.
+//! Flags, fields and metrics of earlier releases that still work. See `docs/reference/compatibility.md`.
 
 use std::time::Duration;
 

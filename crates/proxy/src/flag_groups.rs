@@ -21,7 +21,7 @@ const GROUPS: [(&str, &[&str]); 12] = [
 
 /// The flags that `-h` shows.
 #[rustfmt::skip]
-const COMMON: [&str; 10] = ["bucket", "capacity", "discover", "disks", "listen", "mirror", "nodes", "peers", "port", "secret-file"];
+const COMMON: [&str; 12] = ["bucket", "capacity", "discover", "disks", "keep-unread", "listen", "mirror", "nodes", "peers", "port", "secret-file", "store"];
 
 /// Gives `flag` its heading unless it has one, and hides it from `-h` unless most people need it.
 pub fn group(flag: Arg) -> Arg {

@@ -158,6 +158,7 @@ class Cached(Case):
         self.assertEqual(len(self.entries("hf://acme/private-model", **alice)), 3)
         self.assert_has(self.json("stat hf://acme/gated-model", **alice), health="cached")
         self.assert_has(self.json("stat hf://acme/gated-model", **bob), cached_bytes=0)
+        self.assertIn("shows only with HF_TOKEN", self.command("stat hf://acme/gated-model"))
         for headers in ({}, bearer(bob["HF_TOKEN"])):
             reply = fetch(cache.url, "/api/infinicache/cached?name=hf://", headers=headers)
             self.assertEqual((reply.status, json.loads(reply.body)["entries"]), (200, []))

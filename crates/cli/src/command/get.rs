@@ -139,8 +139,7 @@ impl Get {
     }
 
     fn is_to_stdout(&self) -> bool {
-        self.output()
-            .is_none_or(|path| path == "-" || path == "/dev/stdout")
+        Destination::is_standard_stream(self.output())
     }
 
     /// Returns the output of a download that has one file. As with `cp`, that keeps its name in a directory.

@@ -63,7 +63,11 @@ impl Stat {
             let output = match (&name, name.key()) {
                 (_, Some(key)) => self.of_key(&name, &Key::from_bytes(key)).await?,
                 (Name::Repository(repository), _) => {
-                    self.show(&model::describe(&self.servers, repository).await?)
+                    let summary = model::describe(&self.servers, repository).await?;
+                    if !self.json {
+                        model::explain_hidden(&self.servers, &self.key, &summary).await;
+                    }
+                    self.show(&summary)
                 }
                 _ => self.show(&model::describe_image(&self.servers, &name).await?),
             };

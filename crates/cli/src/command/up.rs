@@ -37,7 +37,8 @@ const MAX_NODES: usize = 512;
 const EXAMPLES: &str = "\
 Examples:
   infinicache up --detach
-  infinicache up --mirror huggingface --disks 500GB
+  infinicache up --mirror huggingface --disks 500GB --keep-unread 30d
+  infinicache up --mirror huggingface --store ./store --keep-unread 30d
   infinicache up --bucket scratch --bucket models=s3://my-models
   infinicache up --nodes 6 --data 4 --parity 2 --memory 1GiB
 
@@ -225,6 +226,14 @@ fn port() -> clap::builder::RangedI64ValueParser<u16> {
     clap::value_parser!(u16).range(1..)
 }
 
+/// Returns a warning if `--keep-unread` may have been meant in days, because a number alone means seconds.
+fn short_keep_unread(time: Duration) -> Option<String> {
+    let seconds = time.as_secs();
+    (1..100).contains(&seconds).then(|| {
+        format!("--keep-unread drops a model {seconds} s after its last read; for days, write {seconds}d")
+    })
+}
+
 impl Up {
     pub fn run(self, log: String) -> Result<()> {
         if self.detached {
@@ -241,6 +250,7 @@ impl Up {
         launcher::set_process_name();
         let mut warnings = Vec::from_iter(self.sizes_without_unit());
         let plan = self.plan(log)?;
+        warnings.extend(short_keep_unread(plan.tiers.keep_unread));
         warnings.extend(cluster::warnings(&plan));
         for warning in warnings {
             exit::notice(warning);

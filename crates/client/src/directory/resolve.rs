@@ -259,7 +259,7 @@ impl Source {
             .any(|file| self.patterns().selects(&file.name))
         {
             let text = match manifest.files.len() {
-                0 => "no such directory; for one file, name its directory and include the file"
+                0 => "no such directory; if this is a file, name its directory, and select the file with an include pattern"
                     .to_owned(),
                 found => format!("the patterns select none of the directory's {found} files"),
             };

@@ -13,7 +13,7 @@ use super::summary::{Kind, Summary};
 use crate::{
     command::warm::mirrored::with_status,
     connect::Servers,
-    exit::ExitReason,
+    exit::{self, ExitReason},
     inventory::{self, Port},
     key::Key,
 };
@@ -48,6 +48,25 @@ pub(super) async fn describe(servers: &Servers, repository: &Repository) -> Resu
     };
     summary.usage = Inventory::from_wire(vec![contents]).total;
     Ok(summary)
+}
+
+/// Says so if a model of which `summary` shows nothing may be cached under a permission that the user lacks.
+pub(super) async fn explain_hidden(servers: &Servers, name: &Key, summary: &Summary) {
+    let hint = inventory::token_hint(name.as_ref());
+    if summary.usage.cached_bytes == 0 && !hint.is_empty() && has_unnamed_models(servers).await {
+        exit::notice(format_args!(
+            "it may be among the cached models whose names are hidden{hint}"
+        ));
+    }
+}
+
+/// Returns whether the cache is known to have models that it shows only to those who may read them.
+async fn has_unnamed_models(servers: &Servers) -> bool {
+    let Ok(port) = Port::open(servers).await else {
+        return false;
+    };
+    let overview = port.cached(b"").await;
+    overview.is_ok_and(|inventory| inventory.unnamed_models.objects > 0)
 }
 
 /// Returns what `contents` has of `files`. They are matched by digest, because the cache may also have the

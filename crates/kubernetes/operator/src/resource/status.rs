@@ -157,10 +157,10 @@ pub struct ClassStatus {
     pub name: String,
     /// Node counts
     pub nodes: NodeCounts,
-    /// Capacity of all nodes that the class may have, including parity
+    /// Space on all nodes that the class may have, including parity
     #[serde(skip_serializing_if = "Option::is_none")]
     pub capacity: Option<String>,
-    /// Capacity used by values, including parity
+    /// Space used by values, including parity
     #[serde(skip_serializing_if = "Option::is_none")]
     pub used: Option<String>,
 }
@@ -235,7 +235,7 @@ pub struct FrontCounts {
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase", default)]
 pub struct CacheFigures {
-    /// Capacity of all memory nodes that the cache may have, including parity
+    /// Space on all memory nodes that the cache may have, including parity
     #[serde(skip_serializing_if = "Option::is_none")]
     pub capacity: Option<String>,
 
@@ -243,11 +243,11 @@ pub struct CacheFigures {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub used: Option<String>,
 
-    /// Capacity of the memory nodes and of all other classes, including parity
+    /// Space on the memory nodes and on all other classes, including parity
     #[serde(skip_serializing_if = "Option::is_none")]
     pub total_capacity: Option<String>,
 
-    /// Capacity used by values in all classes, including parity
+    /// Space used by values in all classes, including parity
     #[serde(skip_serializing_if = "Option::is_none")]
     pub total_used: Option<String>,
 

@@ -69,7 +69,7 @@ enum Row {
     Repair,
     /// A pin, a cold load and a flush with two proxies and no fronts
     Proxies,
-    /// The clusters of benchmarks/hosts
+    /// The clusters of benchmarks/loads/hosts
     Hosts,
 }
 

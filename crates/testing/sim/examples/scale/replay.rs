@@ -1,4 +1,4 @@
-//! Replays a trace of loads for `benchmarks/bursts`, which generates it and evaluates the result.
+//! Replays a trace of loads for `benchmarks/operations/bursts`, which generates it and evaluates the result.
 
 use std::{io, time::Duration};
 
