@@ -30,11 +30,11 @@ jobs:
   # under faults with a new seed.
   skipped:
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
+    timeout-minutes: 240
     strategy:
       fail-fast: false
       matrix:
-        parts: [upgrade, peers simulation, "e2e -- faults::"]
+        parts: [upgrade, peers simulation, "e2e -- faults::", soak]
     container:
       image: rust:1.95-bookworm
       options: --privileged --init

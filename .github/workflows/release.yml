@@ -9,15 +9,29 @@ permissions:
   contents: read
 
 jobs:
-  ci:
-    uses: ./.github/workflows/ci.yml
-
-  upgrade:
+  parts:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 5
+    outputs:
+      names: ${{ steps.list.outputs.names }}
+    steps:
+      - uses: actions/checkout@v7
+      - id: list
+        run: echo "names=$(scripts/release/gate --list)" >>"$GITHUB_OUTPUT"
+
+  # A job may run for six hours, so each part of the gate has its own.
+  part:
+    needs: parts
+    runs-on: ubuntu-24.04
+    timeout-minutes: 240
+    strategy:
+      fail-fast: false
+      matrix:
+        name: ${{ fromJSON(needs.parts.outputs.names) }}
     container:
       image: rust:1.95-bookworm
-      options: --init
+      # buildah and the soak test mount file systems, and tests leave killed processes to be reaped.
+      options: --privileged --init --shm-size 8g
     steps:
       - uses: actions/checkout@v7
         with:
@@ -27,9 +41,29 @@ jobs:
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
-      - run: git config --global --add safe.directory "$PWD"
-      - run: scripts/install-tools
-      - run: scripts/test-full upgrade
+      - run: git config --global --add safe.directory '*'
+      - run: rustup component add clippy rustfmt
+      - run: scripts/release/gate ${{ matrix.name }}
+      - uses: actions/upload-artifact@v7
+        if: always()
+        with:
+          name: gate-${{ matrix.name }}
+          path: target/gate
+          overwrite: true
+
+  gate:
+    needs: part
+    if: ${{ !cancelled() }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    steps:
+      - uses: actions/checkout@v7
+      - uses: actions/download-artifact@v8
+        with:
+          pattern: gate-*
+          merge-multiple: true
+          path: target/gate
+      - run: set -o pipefail && scripts/release/gate --report | tee -a "$GITHUB_STEP_SUMMARY"
 
   binaries:
     strategy:
@@ -95,7 +129,7 @@ jobs:
           'dnf install -y diffutils python3.11 && /src/scripts/release/check-wheels python3.11'
 
   publish:
-    needs: [ci, upgrade, systems, wheels]
+    needs: [gate, systems, wheels]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:
@@ -112,6 +146,11 @@ jobs:
           path: target
       - run: echo "REGISTRY=ghcr.io/${GITHUB_REPOSITORY_OWNER,,}" >>"$GITHUB_ENV"
       - run: scripts/release/manifests "$REGISTRY"
+      - uses: mamba-org/setup-micromamba@v3
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - run: scripts/release/sbom
       - run: scripts/release/checksums
       - run: scripts/release/notes "$GITHUB_REF_NAME" >notes.md
       - run: echo "$GH_TOKEN" | buildah login --username "$GITHUB_ACTOR" --password-stdin "${REGISTRY%%/*}"
