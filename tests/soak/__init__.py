@@ -5,6 +5,6 @@
 - `site`: the origins, the cache and its fronts;
 - `protocols`, `keys`, `models`, `checkpoints`: the clients;
 - `schedule`, `faults`: which fault comes next, and how it is injected;
-- `monitor`, `logs`: samples of the processes, and their log events;
+- `usage`, `monitor`, `logs`: samples of the processes, and their log events;
 - `emptying`, `summary`, `__main__`: the end of a run, and its order.
 """

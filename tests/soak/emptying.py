@@ -6,9 +6,9 @@ from .content import MIB
 from .journal import Journal
 from .keys import flush
 from .models import evict
-from .monitor import directory_bytes
 from .protocols import s3_at
 from .site import PROXIES, Site
+from .usage import directory_bytes
 
 # The longest way to zero: a page that `evict` did not know is dropped after --keep-unread (100 s), the mirror's
 # responses 30 s later, and the nodes stop after --idle-window (10 s).

@@ -6,6 +6,7 @@ import dataclasses
 import math
 import os
 import random
+import select
 import shutil
 import signal
 import subprocess
@@ -110,11 +111,13 @@ class Injector:
 
     @contextlib.contextmanager
     def _signal(self, action: str, role: str) -> Iterator[None]:
+        # A frozen proxy or front lives on, but a frozen node may be declared lost, and replaced.
+        is_harmless = action == "stop" and role not in NODE_ROLES
         victims = [
             process
             for process in self._candidates
             if process.role == role
-            and (action == "stop" or process.name not in self._spared)
+            and (is_harmless or process.name not in self._spared)
             and self._site.is_running(process)
         ]
         if not victims:
@@ -205,10 +208,9 @@ class Injector:
             with subprocess.Popen(
                 words, stdin=subprocess.PIPE, stderr=subprocess.DEVNULL, env=environment, bufsize=0
             ) as client:
+                # The input never ends, so the client is killed while it uploads or while it waits for more.
                 assert client.stdin
-                with contextlib.suppress(BrokenPipeError):
-                    client.stdin.write(content(prefix, 10 * MIB))
-                time.sleep(self._rng.uniform(0, 0.3))
+                feed(client.stdin.fileno(), content(prefix, 10 * MIB), seconds=self._rng.uniform(0.2, 2))
                 client.kill()
                 # Otherwise closing its input could overtake the signal, and complete the upload.
                 client.wait()
@@ -239,6 +241,17 @@ class Injector:
 
         self._journal.wait("a repair", obstacle, REPAIR_LIMIT)
         return leader
+
+
+def feed(pipe: int, data: bytes, seconds: float) -> None:
+    """Writes as much of `data` as the pipe's reader takes within `seconds`, and returns only after that time."""
+    deadline = time.monotonic() + seconds
+    rest = memoryview(data)
+    os.set_blocking(pipe, False)
+    with contextlib.suppress(BrokenPipeError):
+        while (left := deadline - time.monotonic()) > 0:
+            if select.select([], [pipe] if rest else [], [], left)[1]:
+                rest = rest[os.write(pipe, rest) :]
 
 
 def weakness(report: Any) -> str | None:

@@ -23,6 +23,10 @@ class Failed(Exception):
     """An attempt has failed in a way that a fault can explain."""
 
 
+class Violation(Exception):
+    """An attempt has failed in a way that the docs allow under no fault."""
+
+
 class Aborted(Exception):
     """The run has a violation, so the thread must end."""
 
@@ -102,6 +106,9 @@ class Journal:
             while True:
                 try:
                     return attempt()
+                except Violation as error:
+                    self.violation(f"{kind} {subject}, after {time.monotonic() - operation.began:.1f} s: {error}")
+                    raise Aborted from error
                 except Failed as error:
                     operation.last_error = " ".join(str(error).split())[-400:]
                 with self._lock:

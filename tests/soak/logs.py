@@ -50,6 +50,7 @@ EXPECTED = {
         "failed to connect to proxy; retrying",
         "leader_fenced",
         "lost connection to proxy",
+        "rejected a wake",
         "takeover_losses",
         "term ended",
         "the proxy exited; restarting it",

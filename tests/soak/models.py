@@ -14,7 +14,7 @@ from mirrors.system import LOCAL
 
 from . import stalls
 from .content import KIB, MIB, content, random_size
-from .journal import Failed, Journal
+from .journal import Failed, Journal, Violation
 from .keys import flush
 from .protocols import s3_at
 from .site import MEMORY_CONTENT_BYTES, PROXIES, Endpoint, Site
@@ -134,7 +134,7 @@ def download(site: Site, journal: Journal, kind: str, url: str, size: int, depen
         # A retry finds the directory as the failed attempt has left it, and must complete it.
         result = site.command("get", "--recursive", "--quiet", url, parent / "copy", accept=(NOT_FOUND, LOST))
         if result.returncode:
-            journal.violation(f"{url} is missing or lost: {result.stdout.strip()}")
+            raise Violation(f"missing or lost: {result.stdout.strip()}")
 
     journal.retry(kind, url, attempt, (*PROXIES, dependency), size=size)
     found = {path.removeprefix("copy/"): data for path, data in take_files(parent).items()}
@@ -230,7 +230,8 @@ class Loader:
 
 
 def evict(site: Site, journal: Journal, *urls: str) -> None:
-    journal.retry("command evict", urls[0], lambda: site.command("evict", *urls, accept=(NOT_FOUND,)), PROXIES)
+    dependencies = (*PROXIES, stalls.ORIGIN)
+    journal.retry("command evict", urls[0], lambda: site.command("evict", *urls, accept=(NOT_FOUND,)), dependencies)
 
 
 class PinnedLoader:

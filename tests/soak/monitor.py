@@ -1,17 +1,18 @@
 """Samples the resources of each process, and the leader's report."""
 
 import collections
-import contextlib
 import dataclasses
 import json
-import os
 import re
-import stat
+import subprocess
+import sys
 import time
 from pathlib import Path
 from typing import Any
 
-from . import stalls, trends
+from mirrors.system import LOCAL
+
+from . import stalls, trends, usage
 from .journal import Journal
 from .keys import LARGEST_VALUE
 from .site import DISK_NODE_BYTES, MEMORY_NODE_BYTES, STORE_BYTES, Process, Site, get_page
@@ -19,6 +20,7 @@ from .trends import DESCRIPTORS, DISK, MEMORY, THREADS, Resource, Trend
 
 # The backing store outlives all processes, and is judged like one.
 STORE = Process("store", "store", 0)
+RESOURCES = {"memory": MEMORY, "descriptors": DESCRIPTORS, "threads": THREADS, "disk": DISK}
 # What a role may fill with content. A node also keeps the memory of deleted values (docs/reference/limits.md).
 CAPACITIES = {("memory", MEMORY): MEMORY_NODE_BYTES, ("disk", DISK): DISK_NODE_BYTES, ("store", DISK): STORE_BYTES}
 # The leader's counters that show which paths a run has taken.
@@ -35,33 +37,15 @@ COUNTERS = (
 )
 
 
-def usage(pid: int) -> dict[Resource, int]:
-    """Returns what a process uses. Raises OSError or KeyError if it has exited."""
-    status = dict(line.partition(":")[::2] for line in Path(f"/proc/{pid}/status").read_text().splitlines())
-    descriptors = list(Path(f"/proc/{pid}/fd").iterdir())
-    unlinked = {}
-    for descriptor in descriptors:
-        with contextlib.suppress(OSError):
-            file = descriptor.stat()
-            # A disk node's file has no name, so no directory shows its size.
-            if stat.S_ISREG(file.st_mode) and file.st_nlink == 0 and "memfd:" not in os.readlink(descriptor):
-                unlinked[file.st_dev, file.st_ino] = file.st_blocks * 512
-    return {
-        # Without the program's own pages, which the kernel loads and drops as it likes.
-        MEMORY: sum(int(status[field].split()[0]) for field in ("RssAnon", "RssShmem", "VmSwap")) << 10,
-        DESCRIPTORS: len(descriptors),
-        THREADS: int(status["Threads"]),
-        DISK: sum(unlinked.values()),
-    }
-
-
-def directory_bytes(directory: Path) -> int:
-    total = 0
-    for parent, _, names in os.walk(directory):
-        for name in names:
-            with contextlib.suppress(FileNotFoundError):
-                total += os.stat(os.path.join(parent, name)).st_size
-    return total
+def measure(store: Path, processes: list[Process]) -> dict[Process, dict[Resource, int]]:
+    """Returns the size of the store, and what each process uses, unless it has exited."""
+    pids = [str(process.pid) for process in processes]
+    found = json.loads(subprocess.check_output([sys.executable, "-I", "-S", usage.__file__, str(store), *pids]))
+    usages = {STORE: {DISK: found["directory"]}}
+    for process in processes:
+        if values := found["processes"].get(str(process.pid)):
+            usages[process] = {resource: values[name] for name, resource in RESOURCES.items()}
+    return usages
 
 
 @dataclasses.dataclass(frozen=True)
@@ -92,10 +76,7 @@ class Monitor:
         leader, report = found
         self._excuse_full_backlog(report)
         self._read_counters(leader, report)
-        usages = {STORE: {DISK: directory_bytes(self._site.store)}}
-        for process in self._site.processes(leader):
-            with contextlib.suppress(OSError, KeyError):
-                usages[process] = usage(process.pid)
+        usages = measure(self._site.store, self._site.processes(leader))
         now = time.monotonic()
         rows = []
         for process, values in usages.items():
@@ -127,7 +108,7 @@ class Monitor:
 
     def _read_counters(self, leader: str, report: Any) -> None:
         admin_port = self._site.endpoints[leader].redis_port + 1
-        if page := get_page(f"http://127.0.0.1:{admin_port}/metrics"):
+        if page := get_page(f"http://{LOCAL}:{admin_port}/metrics"):
             counters = {"evicted_objects": report["evicted_objects"]}
             for name in COUNTERS:
                 values = re.findall(rf"^infinicache_proxy_{name}_total(?:{{.*}})? (\S+)$", page.decode(), re.MULTILINE)

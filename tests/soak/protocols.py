@@ -16,13 +16,15 @@ from mirrors.system import LOCAL
 from write_back.origin import KEYS, client
 
 from .content import MIB
-from .journal import Failed
+from .journal import Failed, Violation
 from .ledger import Outcome
 from .site import PROXIES, Endpoint, Site
 
 # Longer than any freeze, so that the judge of stalls decides what is too slow.
 TIMEOUT = 90
 PART_BYTES = 5 * MIB
+# The errors that GET, SET and DEL may return because of a fault or a full cache.
+REDIS_ERRORS = (b"-TRYAGAIN", b"-INDOUBT", b"-LOADING", b"-OOM")
 
 
 class RequestFailed(Failed):
@@ -94,6 +96,8 @@ class Redis:
         if not line.endswith(b"\r\n"):
             raise ConnectionError("the connection was closed")
         if line.startswith(b"-"):
+            if not line.startswith(REDIS_ERRORS):
+                raise Violation(f"undocumented error {line.decode().strip()}")
             is_in_doubt = line.startswith(b"-INDOUBT") or (line.startswith(b"-TRYAGAIN") and b"unknown" in line)
             raise RequestFailed(line.decode(), Outcome.IN_DOUBT if is_in_doubt else Outcome.REFUSED)
         if not line.startswith(b"$"):

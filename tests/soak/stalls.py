@@ -45,7 +45,8 @@ def excused_seconds(excuses: Iterable[Excuse], dependencies: frozenset[str], beg
 def overload(began: float, ended: float, interval: float, runnable: int, cores: int) -> Excuse | None:
     """Returns the part of a sleep of `interval` seconds in which the machine had no time for the cache.
 
-    That is the time by which the sleep ended very late, and the share of the tasks beyond two for each core.
+    That is the time by which the sleep ended very late, and the share of the tasks beyond four for each core.
+    Fewer tasks need no excuse, because an operation takes a small part of LIMIT on an idle machine.
     """
-    usable = min(ended - began, 2 * interval) * min(1.0, 2 * cores / max(runnable, 1))
+    usable = min(ended - began, 2 * interval) * min(1.0, 4 * cores / max(runnable, 1))
     return Excuse(CACHE, began + usable, ended) if usable < ended - began else None

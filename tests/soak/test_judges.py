@@ -116,8 +116,8 @@ def test_excused_time_equals_a_count_of_seconds(seed: int) -> None:
 
 
 def test_only_an_overloaded_or_paused_machine_is_an_excuse() -> None:
-    assert stalls.overload(0, 0.6, interval=0.5, runnable=4, cores=2) is None
-    assert stalls.overload(0, 0.5, interval=0.5, runnable=8, cores=2) == Excuse(stalls.CACHE, 0.25, 0.5)
+    assert stalls.overload(0, 0.6, interval=0.5, runnable=8, cores=2) is None
+    assert stalls.overload(0, 0.5, interval=0.5, runnable=16, cores=2) == Excuse(stalls.CACHE, 0.25, 0.5)
     assert stalls.overload(0, 30, interval=0.5, runnable=0, cores=2) == Excuse(stalls.CACHE, 1, 30)
 
 

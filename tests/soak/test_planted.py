@@ -53,7 +53,7 @@ def test_leak_in_one_process_is_found(tmp_path: Path) -> None:
         exec {shlex.quote(str(BINARY))} "$@"
     """)
     wrapper.chmod(0o755)
-    with soak(wrapper, tmp_path, minutes=0.9) as process:
+    with soak(wrapper, tmp_path, minutes=1.1) as process:
         found = sorted(text.partition(" rose")[0] for text in violations(process, tmp_path))
     resources = ("descriptors", "disk MiB", "memory MiB", "threads")
     assert found in [[f"trend: {resource} of front-{index}" for resource in resources] for index in (0, 1)]
