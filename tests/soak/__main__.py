@@ -61,7 +61,7 @@ def parse_options() -> argparse.Namespace:
 
 def mount_tmpfs(stack: contextlib.ExitStack, directory: Path, size: str) -> None:
     subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={size}", "soak", directory], check=True)
-    stack.callback(subprocess.run, ["umount", "--lazy", directory], check=False)
+    stack.callback(lambda: subprocess.run(["umount", "--lazy", directory], check=False))
 
 
 def start_site(stack: contextlib.ExitStack, options: argparse.Namespace) -> Site:
