@@ -137,4 +137,16 @@ mod upgrade {
     fn from_the_latest_release() {
         run("test_upgrades.LatestRelease");
     }
+
+    #[test]
+    #[ignore = "needs INFINICACHE_0_4_0_BINARY"]
+    fn of_all_processes_from_before_claim_records() {
+        run("test_rolling_upgrade.BeforeClaimRecords");
+    }
+
+    #[test]
+    #[ignore = "needs INFINICACHE_LATEST_BINARY"]
+    fn of_all_processes_from_the_latest_release() {
+        run("test_rolling_upgrade.LatestRelease");
+    }
 }
