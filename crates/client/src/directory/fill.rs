@@ -8,7 +8,6 @@
 
 use std::{
     fs::File,
-    io,
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
     sync::{
@@ -97,16 +96,6 @@ impl Target {
             Self::Workspace(workspace) => workspace.create(name),
         };
         file.map_err(cannot("open", name))
-    }
-
-    /// Writes `bytes` to `file` at `offset`. It blocks.
-    fn write(&self, file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
-        file.write_all_at(bytes, offset)?;
-        // The disk then works during the transfer, instead of during the sync after it.
-        if matches!(self, Self::Workspace(_)) {
-            start_writeback(file, offset, bytes.len());
-        }
-        Ok(())
     }
 
     /// Returns the workspace, if it needs the [checksum](Workspace::checksum) of `file`.
@@ -295,9 +284,12 @@ impl Fill {
         let files = opening.await?;
         let writing = blocking(move || {
             for (file, entry, bytes) in files {
-                self.target
-                    .write(&file, &bytes, 0)
+                file.write_all_at(&bytes, 0)
                     .map_err(cannot("write", &entry.name))?;
+                // The syncs of many files then wait for the disk once, instead of once for each file.
+                if matches!(self.target, Target::Workspace(_)) {
+                    start_writeback(&file);
+                }
                 if let Some(workspace) = self.target.keeper_of_checksum(&entry) {
                     workspace.set_checksum(&entry, digest::checksum(0, &bytes));
                 }
@@ -466,10 +458,7 @@ impl Transfer {
         }
         let transfer = self.clone();
         let write = move || {
-            let written = transfer
-                .fill
-                .target
-                .write(&transfer.file, &buffer[..length], offset);
+            let written = transfer.file.write_all_at(&buffer[..length], offset);
             written.map_err(cannot("write", &transfer.entry.name))?;
             Ok(buffer)
         };

@@ -86,24 +86,18 @@ pub(super) fn imitate(file: &File, model: &Metadata, mode: u32) {
     let _ = file.set_permissions(Permissions::from_mode(model.mode() & mode));
 }
 
-/// Makes the kernel begin to write `length` bytes of `file` to its disk, without waiting for that. A later sync
-/// reports any error.
+/// Makes the kernel begin to write all of `file` to its disk, without waiting for that. Only a sync makes it durable.
 #[cfg_attr(
     not(target_os = "linux"),
     allow(unused_variables, reason = "only Linux has the call")
 )]
-pub(super) fn start_writeback(file: &File, offset: u64, length: usize) {
+pub(super) fn start_writeback(file: &File) {
     #[cfg(target_os = "linux")]
     #[allow(unsafe_code, reason = "rustix lacks this call")]
     // SAFETY: the call takes no pointer, and `file` stays open.
     unsafe {
         let descriptor = std::os::fd::AsRawFd::as_raw_fd(file);
-        libc::sync_file_range(
-            descriptor,
-            offset as _,
-            length as _,
-            libc::SYNC_FILE_RANGE_WRITE,
-        );
+        libc::sync_file_range(descriptor, 0, 0, libc::SYNC_FILE_RANGE_WRITE);
     }
 }
 
