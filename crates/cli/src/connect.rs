@@ -32,7 +32,7 @@ use infinicache_wire::LinkEncryption;
 
 pub use self::runtime::run_unconnected;
 #[cfg(feature = "kubernetes")]
-pub use self::runtime::stop;
+pub(crate) use self::runtime::stop;
 use self::{
     runtime::run,
     server::{DEFAULT_SERVER, Server},

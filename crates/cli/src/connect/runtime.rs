@@ -72,7 +72,7 @@ pub fn run_unconnected<R>(operation: impl AsyncFnOnce() -> Result<R>) -> Result<
 /// # Errors
 ///
 /// If a handler cannot be installed.
-pub fn stop() -> io::Result<impl Future<Output = ExitReason>> {
+pub(crate) fn stop() -> io::Result<impl Future<Output = ExitReason>> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     Ok(async move {
