@@ -275,7 +275,9 @@ class LatestRelease(Case):
         one name for all clients, because one for each would double the time.
         """
         self.add_to_origin(SMALL_SIZES[:2])
-        self.change_model(LARGE_SIZE if writes_large else SMALL_SIZES[2])
+        changed_size = LARGE_SIZE if writes_large else SMALL_SIZES[2]
+        self.change_model(changed_size)
+        sent_before = self.hub.network.sent
         for user in *self.gateways, *self.commands:
             self.check_content(user)
             sizes = {f"{user.name}-{size}": size for size in SMALL_SIZES}
@@ -283,6 +285,8 @@ class LatestRelease(Case):
             if isinstance(user, Command):
                 user.check_fetch("s3://plain/data", self.content["plain"], self.fetched_bucket)
                 user.check_fetch(f"hf://{MODEL}@{self.change_model(SMALL_SIZES[1])}", self.model, self.fetched_model)
+        # A mirror that cannot read from the cache streams from the hub instead, which its client would not notice.
+        self.assertLess(self.hub.network.sent - sent_before, changed_size + LARGE_SIZE, "the model was not cached")
 
     def check_flush(self, command: Command) -> None:
         expected = {f"data/{name}": body for name, body in self.content["ckpt"].items()}
@@ -323,6 +327,7 @@ class LatestRelease(Case):
         self.until_settled()
         self.add_to_origin((SMALL_SIZES[2], LARGE_SIZE))
         self.write_lasting_content(old_command)
+        old_command.check_model(self.repository.refs["main"], self.model)
         self.exercise(writes_large=False)
 
         self.roll(BINARY, old_command)
