@@ -29,6 +29,7 @@ pub(crate) fn documents() -> Vec<(String, String)> {
         "deploy/knative",
         "examples",
         "tests",
+        "tests/soak",
     ];
     let mut paths = Vec::from(with_readme.map(|it| format!("{it}/README.md")));
     for directory in [

@@ -1,6 +1,7 @@
 """Finds or compiles the builds to compare."""
 
 import dataclasses
+import fcntl
 import os
 import shutil
 import subprocess
@@ -33,6 +34,15 @@ class Build:
     @property
     def package(self) -> str:
         return str(self.folder / "python")
+
+
+def lock_folder() -> None:
+    """Keeps other comparisons out until this process exits. They would replace its builds, and disturb its rounds."""
+    FOLDER.mkdir(parents=True, exist_ok=True)
+    try:
+        fcntl.flock(os.open(FOLDER, os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError as error:
+        raise Failed("another comparison is running") from error
 
 
 def find(name: str) -> Path:

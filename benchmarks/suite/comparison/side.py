@@ -144,7 +144,8 @@ class CommandSide(Side):
         if self.row.work == "put" or number == 0:
             cost = self.command("put", "files/directory", self.source)
         if self.row.nodes == Nodes.WRITE_BACK:
-            self.command("flush", "files")
+            # Only the acknowledgement keeps the writer waiting, but the flush costs CPU time too.
+            cost = Cost(cost.time, (cost.cpu or 0) + (self.command("flush", "files").cpu or 0))
         if self.row.work != "put":
             shutil.rmtree(self.copy, ignore_errors=True)
             cost = self.command("get", "-r", "s3://" * (self.row.work == "fetch") + "files/directory", self.copy)

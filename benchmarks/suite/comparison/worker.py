@@ -52,8 +52,6 @@ class Tensors:
     """Work on a model with as many bytes as the files would have."""
 
     def __init__(self, client: Any, files: int, size: int) -> None:
-        import infinicache.checkpoint
-        import infinicache.safetensors
         import torch
 
         self.client = client
@@ -64,21 +62,27 @@ class Tensors:
         self.last = self.state
 
     def save(self) -> None:
-        infinicache.safetensors.save(MODEL, self.state, client=self.client)
+        from infinicache.safetensors import save
+
+        save(MODEL, self.state, client=self.client)
 
     def load_into(self) -> None:
-        infinicache.safetensors.load_into(MODEL, self.targets, client=self.client)
+        from infinicache.safetensors import load_into
+
+        load_into(MODEL, self.targets, client=self.client)
         self.last = self.targets
 
     def save_checkpoint(self) -> None:
         import torch.distributed.checkpoint as dcp
+        from infinicache.checkpoint import Writer
 
-        dcp.save(self.state, storage_writer=infinicache.checkpoint.Writer(MODEL, client=self.client))
+        dcp.save(self.state, storage_writer=Writer(MODEL, client=self.client))
 
     def load_checkpoint(self) -> None:
         import torch.distributed.checkpoint as dcp
+        from infinicache.checkpoint import Reader
 
-        dcp.load(self.targets, storage_reader=infinicache.checkpoint.Reader(MODEL, client=self.client))
+        dcp.load(self.targets, storage_reader=Reader(MODEL, client=self.client))
         self.last = self.targets
 
     def is_correct(self) -> bool:
