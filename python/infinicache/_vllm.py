@@ -13,7 +13,6 @@ LOAD_FORMAT = "infinicache"
 TESTED_VERSION = "0.33.0"
 # The workers' method that reloads like `reload_weights`, but returns the fields of a `Failure` instead of raising.
 UPDATE_METHOD = "infinicache_update"
-EPLB_OBSTACLE = "updates exclude --enable-eplb: vLLM reloads each expert into the place that it had at the start"
 
 
 @dataclasses.dataclass(frozen=True)

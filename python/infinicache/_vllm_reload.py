@@ -22,9 +22,10 @@ from vllm.model_executor.model_loader.reload import finalize_layerwise_reload
 from . import _vllm_ranks, _vllm_ties
 from ._follower import is_outage
 from ._load_log import logged_load
-from ._vllm import EPLB_OBSTACLE, LOAD_FORMAT, UPDATE_METHOD, Failure
+from ._vllm import LOAD_FORMAT, UPDATE_METHOD, Failure
 from ._vllm_check import LayoutCheck
 from ._vllm_directory import logger
+from ._vllm_modes import check_can_reload
 from ._vllm_weights import Tensors, Weights
 
 
@@ -103,6 +104,7 @@ def _reload(worker: Any, path: str | None, vllm_reload: Callable[..., None]) -> 
             # After an error, the other ranks wait in a broadcast until the stream is closed.
             with logged_load(step_config.model, logger), loader.ranks, contextlib.closing(tensors):
                 vllm_reload(worker, weights_iterator=tensors)
+            history.check.check_loaded(worker.model_runner.get_model())
         except Exception as raised:
             error = raised
         failure = _agree(worker, step_config.model, error, versions)
@@ -126,8 +128,7 @@ def _set_source(model_config: Any, path: str) -> None:
 
 def _open_checked(worker: Any, loader: Any, step_config: Any) -> tuple[Tensors, tuple[str | None, ...]]:
     """Returns the tensors of a step that is complete, and the version of each of its sources."""
-    if worker.parallel_config.enable_eplb:
-        raise ValueError(EPLB_OBSTACLE)
+    check_can_reload(worker.vllm_config)
     model = worker.model_runner.get_model()
     history = _history_of(worker)
     if not history.is_complete:

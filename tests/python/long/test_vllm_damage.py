@@ -304,6 +304,36 @@ def test_model_that_derives_tensors_only_at_its_start_is_refused(path: str, monk
             engine.reload(upload(f"{path}/1", family.files(family.state(1))))
 
 
+def test_router_that_vllm_fuses_only_once_is_refused(path: str) -> None:
+    family = WITH_EXPERTS()
+    with serving(path, family.files(family.state(0))) as engine:
+        before = engine.parameters()
+        # vLLM sets this only on ROCm.
+        engine.worker.get_model().model.layers[1].mlp.experts._fse_fuse_gate = True
+        with pytest.raises(RuntimeError, match="keeps its weights.*MoERunner in model.layers.1.mlp.experts"):
+            engine.reload(upload(f"{path}/1", family.files(family.state(1))))
+        assert not differences(engine.parameters(), before)
+
+
+def test_step_that_changes_a_fixed_scale_fails(path: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    def read_scale(layer: Any, _dtype: object) -> None:
+        layer._k_scale_float = scale
+
+    family = DENSE()
+    with serving(path, family.files(family.state(0))) as engine:
+        # FlashInfer and quantized KV caches need a GPU.
+        attention = engine.worker.get_model().model.layers[0].self_attn.attn
+        attention.gpu_impl = type("FlashInferImpl", (), {"bmm1_scale": None, "kv_cache_dtype": "fp8"})()
+        monkeypatch.setattr(type(attention), "process_weights_after_loading", read_scale)
+        step = upload(f"{path}/1", family.files(family.state(1)))
+        scale = 0.5
+        with pytest.raises(RuntimeError, match="incomplete.*attn._k_scale_float from 1.0 to 0.5"):
+            engine.reload(step)
+        scale = 1.0
+        engine.reload(step)
+        assert engine.tokens()
+
+
 def test_refusal_names_the_fault_and_ends_an_engine_that_may_have_slept(path: str) -> None:
     family = DENSE()
     with serving(path, family.files(family.state(0))) as engine:
@@ -316,6 +346,12 @@ def test_refusal_names_the_fault_and_ends_an_engine_that_may_have_slept(path: st
         with pytest.raises(RuntimeError, match="keeps its weights.*--enable-eplb"):
             engine.reload(f"infinicache://{path}/base")
         engine.worker.parallel_config.enable_eplb = False
+
+        prefetch = engine.worker.vllm_config.offload_config.prefetch
+        prefetch.offload_group_size = 2
+        with pytest.raises(RuntimeError, match="keeps its weights.*--offload-group-size"):
+            engine.reload(f"infinicache://{path}/base")
+        prefetch.offload_group_size = 0
 
         engine.worker.model_config.enable_sleep_mode = True
         with pytest.raises(RuntimeError, match=f"incomplete.*{fault}"):

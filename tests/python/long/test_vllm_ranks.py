@@ -19,7 +19,7 @@ from vllm.model_executor.model_loader import DefaultModelLoader
 from vllm_server import environment
 
 from infinicache import _vllm_loader, _vllm_reload
-from infinicache._vllm_modes import check_can_follow
+from infinicache._vllm_modes import check_can_follow, check_can_reload
 
 pytestmark = pytest.mark.usefixtures(environment.__name__)
 
@@ -126,7 +126,6 @@ def test_replica_may_have_only_connectors_that_forget_a_step(settings: dict[str,
     ("setting", "value", "reason"),
     [
         ("model_config.enable_sleep_mode", True, "--enable-sleep-mode"),
-        ("parallel_config.enable_eplb", True, "--enable-eplb"),
         ("parallel_config.data_parallel_external_lb", True, "load balancer"),
         ("parallel_config.data_parallel_hybrid_lb", True, "load balancer"),
         ("ec_transfer_config", ECTransferConfig(ec_connector="Shared", ec_role="ec_consumer"), "connector Shared"),
@@ -139,9 +138,53 @@ def test_replica_refuses_modes_that_would_mix_steps(setting: str, value: object,
     with pytest.raises(ValueError, match="--api-server-count 1"):
         check_can_follow(config, api_servers=2)
 
+    change(config, setting, value)
+    with pytest.raises(ValueError, match=reason):
+        check_can_follow(config, api_servers=1)
+    check_can_reload(config)
+
+
+def change(config: VllmConfig, setting: str, value: object) -> None:
     *parents, name = setting.split(".")
     owner = functools.reduce(getattr, parents, config)
     assert hasattr(owner, name)
     setattr(owner, name, value)
-    with pytest.raises(ValueError, match=reason):
-        check_can_follow(config, api_servers=1)
+
+
+SPECIALIZED_DECODE: dict[str, object] = {"additional_config": {"decode_backend": "latency_specialized"}}
+PREFETCH: dict[str, object] = {"offload_config.prefetch.offload_group_size": 2}
+FLASHINFER_EP: dict[str, object] = {"kernel_config.moe_backend": "flashinfer_moe_ep_cutedsl"}
+
+
+@pytest.mark.parametrize(
+    ("settings", "reason"),
+    [
+        ({"parallel_config.enable_eplb": True}, "--enable-eplb"),
+        (PREFETCH, "--offload-group-size"),
+        (PREFETCH | {"offload_config.offload_backend": "uva"}, None),
+        ({"offload_config.uva.cpu_offload_gb": 1}, None),
+        (SPECIALIZED_DECODE, "latency_specialized"),
+        (SPECIALIZED_DECODE | {"model_config.hf_config.model_type": "deepseek_v41"}, None),
+        ({"additional_config": {"decode_backend": "auto"}}, None),
+        ({"additional_config": object()}, None),
+        ({"kernel_config.monokernel": True}, "--monokernel"),
+        (FLASHINFER_EP, "flashinfer_moe_ep_cutedsl"),
+        (FLASHINFER_EP | {"model_config.is_moe": False}, None),
+        ({"kernel_config.moe_backend": "flashinfer_moe_ep_mega_deep_gemm"}, "flashinfer_moe_ep_mega_deep_gemm"),
+        ({"kernel_config.moe_backend": "flashinfer_cutlass"}, None),
+    ],
+)
+def test_modes_in_which_vllm_cannot_reload_are_refused(settings: dict[str, object], reason: str | None) -> None:
+    config = VllmConfig()
+    hf_config = SimpleNamespace(model_type="kimi_k3")
+    vars(config)["model_config"] = SimpleNamespace(is_moe=True, enable_sleep_mode=False, hf_config=hf_config)
+    for setting, value in settings.items():
+        change(config, setting, value)
+    for check in check_can_reload, functools.partial(check_can_follow, api_servers=1):
+        with pytest.raises(ValueError, match=reason) if reason else contextlib.nullcontext():
+            check(config)
+
+
+def test_check_of_modes_accepts_a_version_without_their_settings() -> None:
+    check_can_reload(SimpleNamespace())
+    check_can_reload(SimpleNamespace(offload_config=SimpleNamespace(), kernel_config=SimpleNamespace()))
