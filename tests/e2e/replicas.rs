@@ -255,6 +255,30 @@ async fn front_of_the_leaders_own_address_follows_a_failover() {
     assert_eq!([resumed, started], [":5", ":5"]);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn upload_through_a_front_leaves_a_frozen_leader() {
+    let cluster = start_three_proxies().await;
+    let (leader, others) = roles(&cluster).await;
+    until("the leader knows the other proxies", async || {
+        (cluster.pool().await.proxies.len() == 3).then_some(())
+    })
+    .await;
+    let front = Front::start_at(others[0].redis, &[]).await;
+    let (mut client, value) = (front.raw().await, Value::new(1, 4_000_000));
+    client.set("before", &value).await;
+    until("the front has asked for the proxies", async || {
+        let clients: String = query(&mut cluster.redis().await, "CLIENT", "LIST").await;
+        clients.contains("cmd=ic.nodes").then_some(())
+    })
+    .await;
+
+    // The front has no other client whose unanswered command would make it look for a new leader.
+    kill(leader.process, Signal::STOP);
+    client.set("during", &value).await;
+    kill(leader.process, Signal::CONT);
+    assert_eq!(client.ask("STRLEN during").await, ":4000000");
+}
+
 /// Reads `count` bulk strings.
 async fn strings(client: &mut Raw, count: usize) -> Vec<String> {
     let mut strings = Vec::new();

@@ -88,13 +88,21 @@ impl LeadingProxy {
         self,
         peer: &str,
     ) -> Result<(LeaderClient, ForwardedConnection), Error> {
-        let Some(search) = self.search.clone() else {
-            return self.connect(peer).await;
+        self.watching_for_successor(peer, self.clone().connect(peer))
+            .await
+    }
+
+    /// Awaits `waiting`, while a standalone front probes for a successor of the leader.
+    ///
+    /// A session's watchdog sees only the commands that were sent. Every other wait for the leader
+    /// must go through here, or a frozen leader blocks it until the thaw.
+    async fn watching_for_successor<T>(&self, peer: &str, waiting: impl Future<Output = T>) -> T {
+        let Some(search) = &self.search else {
+            return waiting.await;
         };
-        // A session without a connection has no watchdog that would notice a failover.
         tokio::select! {
             biased;
-            joined = self.connect(peer) => joined,
+            output = waiting => output,
             never = search.watch_for_successor(peer) => match never {},
         }
     }
@@ -110,7 +118,10 @@ impl LeadingProxy {
             };
             let proxy = next.take().unwrap_or_else(|| known.clone());
             let search = self.search.as_deref();
-            match self.ask(&known, proxy.forward_client(peer)).await {
+            match self
+                .unless_replaced(&known, proxy.forward_client(peer))
+                .await
+            {
                 Ok(spoken) => {
                     if let Some(search) = search {
                         search.found(&proxy, &spoken.leader_id);
@@ -147,8 +158,20 @@ impl LeadingProxy {
         Some(self.join(peer).await.ok()?.0)
     }
 
-    /// Awaits a request to `proxy`. Fails if another proxy becomes the leader first.
+    /// Awaits a request to `proxy` for the client at `peer`. Fails if another proxy becomes the
+    /// leader first.
     pub(crate) async fn ask<T>(
+        &self,
+        proxy: &LeaderClient,
+        peer: &str,
+        asking: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        self.watching_for_successor(peer, self.unless_replaced(proxy, asking))
+            .await
+    }
+
+    /// Like [`Self::ask`], but does not look for another leader.
+    async fn unless_replaced<T>(
         &self,
         proxy: &LeaderClient,
         asking: impl Future<Output = Result<T, Error>>,

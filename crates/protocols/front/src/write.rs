@@ -60,7 +60,7 @@ impl Uploader<'_> {
         loop {
             let error = match self
                 .leader
-                .ask(&proxy, proxy.open(key, Some(size), false))
+                .ask(&proxy, self.peer, proxy.open(key, Some(size), false))
                 .await
             {
                 Ok(opened) => {
@@ -68,6 +68,7 @@ impl Uploader<'_> {
                     return Ok(FrontWrite {
                         proxy,
                         leader,
+                        peer: self.peer.into(),
                         opened,
                     });
                 }
@@ -78,9 +79,12 @@ impl Uploader<'_> {
                 backoff.sleep().await;
                 self.leader.clone().join(self.peer).await
             };
-            (proxy, _) = time::timeout_at(deadline.into(), next)
-                .await
-                .unwrap_or(Err(error))?;
+            let Ok(joined) = time::timeout_at(deadline.into(), next).await else {
+                // `error` may be a redirect, which a Redis client would not know to retry.
+                let reason = format!("no leader is available to accept the value: {error}");
+                return Err(Error::Unreachable(reason));
+            };
+            (proxy, _) = joined?;
         }
     }
 }
@@ -112,6 +116,8 @@ fn may_be_lost(error: &Error) -> bool {
 struct FrontWrite {
     proxy: LeaderClient,
     leader: LeadingProxy,
+    /// The client's remote address.
+    peer: Arc<str>,
     opened: Arc<Opened>,
 }
 
@@ -126,7 +132,7 @@ impl Pool for FrontWrite {
     async fn reserve(&self, write: WriteId, bytes: u64) -> Result<u64, Error> {
         match self
             .leader
-            .ask(&self.proxy, self.proxy.reserve(write, bytes))
+            .ask(&self.proxy, &self.peer, self.proxy.reserve(write, bytes))
             .await
         {
             // The leader that commits the write will free capacity for all of it.
@@ -137,7 +143,7 @@ impl Pool for FrontWrite {
 
     async fn replace(&self, write: WriteId, index: u8) -> Result<Placed, Error> {
         self.leader
-            .ask(&self.proxy, self.proxy.replace(write, index))
+            .ask(&self.proxy, &self.peer, self.proxy.replace(write, index))
             .await
     }
 
