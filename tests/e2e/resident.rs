@@ -1,6 +1,6 @@
 //! A node's resident memory stays close to its accounted bytes, and shrinks when they do.
 
-use std::{mem, ops::Range, time::Duration};
+use std::{fs, mem, ops::Range, time::Duration};
 
 use redis::{AsyncCommands, aio::MultiplexedConnection};
 use tokio::time;
@@ -15,10 +15,10 @@ const MIB: u64 = 1 << 20;
 /// The node's capacity.
 const CAPACITY: u64 = 160 * MIB;
 
-/// Resident memory allowed on top of 110 % of the accounted bytes, for code and threads.
-const OVERHEAD: u64 = 40 * MIB;
+/// The memory that the help of `--memory` allows on top of 110 % of the accounted bytes.
+const OVERHEAD: u64 = 24 * MIB;
 
-/// The age that a node's resident memory may have in the metrics: the node caches it, and reports it with a ping.
+/// The age that a node's accounted bytes may have in the metrics: the node reports them with a ping.
 const REPORT_DELAY: Duration = Duration::from_secs(3);
 
 /// The number of value bytes at which a pipeline is sent.
@@ -52,6 +52,20 @@ async fn set(redis: &mut MultiplexedConnection, pairs: &[(u64, usize)]) {
     }
 }
 
+/// Returns the resident bytes of the process `pid` without those of its executable.
+///
+/// The kernel shares the executable's pages between processes and can reclaim them. How many it maps depends on
+/// how the file got into the page cache, not on the node.
+fn private_bytes(pid: u64) -> u64 {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+    let bytes = |name: &str| {
+        let line = status.lines().find_map(|line| line.strip_prefix(name));
+        let kibibytes = line.unwrap().split_whitespace().next().unwrap();
+        kibibytes.parse::<u64>().unwrap() << 10
+    };
+    bytes("RssAnon:") + bytes("RssShmem:")
+}
+
 /// Waits until the node's accounted bytes are within `held` and its resident memory is close to
 /// them.
 async fn until_bounded(cluster: &Cluster, held: Range<u64>, when: &str) {
@@ -60,7 +74,7 @@ async fn until_bounded(cluster: &Cluster, held: Range<u64>, when: &str) {
     until(when, async || {
         let metrics = cluster.metrics().await;
         let accounted = metrics.total("infinicache_node_used_bytes") as u64;
-        let resident = metrics.total("infinicache_node_resident_bytes") as u64;
+        let resident = private_bytes(*cluster.awake().await.first()?.pids.last()?);
         let is_bounded = resident <= accounted / 10 * 11 + OVERHEAD;
         println!("{when}: {accounted} bytes accounted, {resident} resident");
         (held.contains(&accounted) && is_bounded).then_some(())

@@ -59,7 +59,7 @@ pub struct Config {
     /// memory limit.
     ///
     /// Covers chunks and their metadata. With values of 1 KiB or more, the process uses at most
-    /// 10% plus 24 MiB on top of this.
+    /// 10% plus 24 MiB on top of this, besides its executable.
     #[arg(long, env = "INFINICACHE_NODE_MEMORY", value_name = "BYTES")]
     pub memory: Option<ByteSize>,
 
