@@ -248,7 +248,7 @@ impl Disk {
             unit.write_blocking(&bytes)?;
             if disk.health.needs_read_back() {
                 unit.read_back(&bytes)
-                    .inspect_err(|_| _ = disk.health.record_failed_read())?;
+                    .inspect_err(|_| disk.health.record_failed_read())?;
                 disk.health.record_read_back();
             }
             Ok(unit)
@@ -264,6 +264,24 @@ impl Disk {
     async fn probe(self: &Arc<Self>) {
         if self.write(Bytes::from_static(b"probe")).await.is_ok() {
             self.health.set_failed_write(false);
+        }
+    }
+
+    /// Finds out whether `extents`, which have failed a read, still do. A hang decides nothing.
+    async fn retry_read(self: &Arc<Self>, extents: Vec<Range<u64>>) {
+        let length = |extent: &Range<u64>| (extent.end - extent.start) as usize;
+        let access = Access::Read(extents.iter().map(length).sum());
+        let reading = self.run(access, move |disk| {
+            for extent in &extents {
+                let mut block = Block::new(length(extent));
+                disk.device
+                    .read_at(&mut [IoSliceMut::new(&mut block)], extent.start)?;
+            }
+            Ok(())
+        });
+        match reading.await {
+            Err(DiskError::Hung) => {}
+            result => self.health.record_retry(result.is_ok()),
         }
     }
 
@@ -384,8 +402,10 @@ impl DiskUnit {
         let DiskError::Failed(error) = error else {
             return error;
         };
-        let is_persistent = self.disk.health.record_failed_read();
-        if is_persistent || error.raw_os_error().is_none() {
+        let health = &self.disk.health;
+        health.record_failed_read();
+        let has_wrong_bytes = error.raw_os_error().is_none();
+        if has_wrong_bytes || health.record_unreadable(&self.extents) {
             DiskError::Failed(error)
         } else {
             DiskError::Unconfirmed(error)

@@ -38,6 +38,9 @@ impl Disk {
             if self.health.has_failed_write() {
                 self.probe().await;
             }
+            if let Some(extents) = self.health.unreadable_extents() {
+                self.retry_read(extents).await;
+            }
             sleep(TICK).await;
         }
     }

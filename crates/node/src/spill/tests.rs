@@ -392,17 +392,26 @@ async fn read_errors_are_damage_only_once_they_persist() {
         unit: 0,
         want: u32::MAX,
     };
+    let maintain_for = async |seconds| {
+        let end = tokio::time::Instant::now() + Duration::from_secs(seconds);
+        maintain_until(&node, || tokio::time::Instant::now() >= end).await;
+    };
     device.faults.lock().failing_reads = u32::MAX;
-    assert_eq!(node.ask(get).await, Reply::Unreachable);
+    assert_eq!(node.ask(get.clone()).await, Reply::Unreachable);
     device.faults.lock().failing_reads = 0;
-    assert_eq!(node.get(1).await, Some(bytes(1, 1_000)));
+
+    // No client reads anything between the two outages.
+    maintain_for(6).await;
+    device.faults.lock().failing_reads = u32::MAX;
+    assert_eq!(node.ask(get.clone()).await, Reply::Unreachable);
     assert_eq!(node.1.health.take_damaged(), []);
 
-    node.put(2, 1_000).await;
-    tokio::time::sleep(Duration::from_secs(5)).await;
-    device.faults.lock().failing_reads = u32::MAX;
-    assert_eq!(node.get(2).await, None);
-    assert_eq!(node.1.health.take_damaged(), [chunk(2)]);
+    let began = tokio::time::Instant::now();
+    while node.ask(get.clone()).await == Reply::Unreachable {
+        assert!(began.elapsed() < Duration::from_secs(60));
+        maintain_for(1).await;
+    }
+    assert_eq!(node.1.health.take_damaged(), [chunk(1)]);
 }
 
 #[tokio::test]
