@@ -298,6 +298,14 @@ async fn small_values_take_only_a_share_of_the_disks_chunks() {
     );
     assert_eq!(redis.exists(&keys).await, Ok(share));
     assert_eq!(it.whereabouts("models").await, [0, 4 * SHARD]);
+
+    // A short last part must not stay behind with them, because its whole object would be evicted with it.
+    let mut upload = it.s3.create("files/large").await;
+    for size in [5 * MIB, 1_000] {
+        upload.add_part(&Value::new(1, size)).await.unwrap();
+    }
+    upload.complete().await.unwrap();
+    it.until_at("files", [0, 5 * MIB + 1_000]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -17,7 +17,7 @@ pub(crate) enum Cause {
     Writes(MayEvict),
     /// It has lost chunks, or the protection that its writer was promised.
     Repair,
-    /// Its chunks have no place, because disks refuse writes.
+    /// Its chunks have no place, because other programs have taken the space, or disks refuse writes.
     FullDisks,
     /// Its member is about to exit.
     Drain {
@@ -36,6 +36,17 @@ pub(crate) enum Cause {
 }
 
 impl Cause {
+    /// Returns the cause that counts while other programs keep the object's class below its configured capacity.
+    ///
+    /// A node's capacity is then an estimate. That of a new node starts far too low, so a repair would evict the values
+    /// that it has just repaired, although all of them fit.
+    pub(crate) fn while_space_is_taken(self) -> Self {
+        match self {
+            Self::Repair | Self::Drain { .. } => Self::FullDisks,
+            other => other,
+        }
+    }
+
     /// Returns what may be evicted to move an object with the rank `loss`. It is never more than its write could evict.
     pub(crate) fn may_evict(self, loss: Loss) -> MayEvict {
         let like_its_write = MayEvict::for_write(loss);
@@ -53,6 +64,9 @@ impl Cause {
             // A full cache is the usual state, and would otherwise lose more parity with each node until it loses values.
             Self::Repair => true,
             // Other programs' files must not cost a value, unless a promise depends on it. The object stays readable.
+            Self::FullDisks if matches!(loss, Loss::Pinned | Loss::OnlyCopy) => {
+                return MayEvict::Copies;
+            }
             Self::FullDisks => loss.is_irreplaceable(),
             // A cold object is among the next to be evicted anyway. It keeps its other chunks, and is repaired later.
             Self::Drain { was_used } => was_used || loss.is_kept(),

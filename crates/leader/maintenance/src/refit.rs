@@ -96,9 +96,11 @@ fn may_stay_in(cache: &Maintenance, object: &Object, class: NodeClass) -> bool {
 fn gives_way(cache: &Maintenance, object: &Arc<Object>) -> bool {
     let objects = &cache.objects;
     let was_used = object.reference_bit().is_set();
-    Cause::Drain { was_used }.may_evict(objects.loss(object)) == MayEvict::Nothing
+    let loss = objects.loss(object);
+    Cause::Drain { was_used }.may_evict(loss) == MayEvict::Nothing
+        && (loss.has_other_copy() || !cache.is_space_taken(objects.class_of(object)))
         && has_free_space(cache, object, NodeClass::Memory) == Some(false)
-        && (objects.park(object) || objects.discard(object, "evicted"))
+        && (objects.park(object) || cache.chunks.evict(object))
 }
 
 /// Returns whether enough nodes of `class` have free space for a copy of `object`, or `None` if they allow no code.

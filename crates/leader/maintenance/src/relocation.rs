@@ -12,7 +12,7 @@ mod rewrite;
 use std::sync::Arc;
 
 use infinicache_engine::Error;
-use infinicache_host::boxed;
+use infinicache_host::{boxed, fail_point};
 use infinicache_objects::{MayEvict, Migration, Object, Share};
 use infinicache_pool::Member;
 use infinicache_wire::NodeClass;
@@ -42,7 +42,7 @@ pub(crate) enum Moved {
 }
 
 impl Maintenance {
-    /// Moves `object` to `destination`. If that is a full disk, it may be rewritten in memory instead.
+    /// Moves `object` to `destination`. If that is full, it may be rewritten in another class instead.
     ///
     /// # Errors
     ///
@@ -58,7 +58,8 @@ impl Maintenance {
         if object.is_dead() {
             return Ok(Moved::Gone);
         }
-        let may_evict = cause.may_evict(self.objects.loss(object));
+        let loss = self.objects.loss(object);
+        let mut may_evict = cause.may_evict(loss);
         let is_forced = may_evict.includes_only_copies();
         let attempt = |may_evict| self.attempt(object, destination, may_evict, is_forced);
         let moved = match attempt(MayEvict::Nothing).await {
@@ -74,6 +75,13 @@ impl Maintenance {
                 if is_forced && let Some(moved) = self.spare_values(object, destination).await {
                     return Ok(moved);
                 }
+                // Demotion may have moved it while this waited.
+                if object.is_dead() {
+                    return Ok(Moved::Gone);
+                }
+                if self.is_space_taken(self.objects.class_of(object)) {
+                    may_evict = may_evict.min(cause.while_space_is_taken().may_evict(loss));
+                }
                 attempt(may_evict).await?
             }
             moved => moved?,
@@ -85,10 +93,21 @@ impl Maintenance {
         }
     }
 
-    /// Tries to move an object off its place on a full disk at the cost of colder copies, and then to free memory.
+    /// Returns whether a node of `class` refuses writes, or has lost capacity to other programs.
+    pub(crate) fn is_space_taken(&self, class: NodeClass) -> bool {
+        let is_short = |member: &Arc<Member>| {
+            member.class == class
+                && (member.refuses_writes()
+                    || member.memory.capacity() < member.memory.configured())
+        };
+        self.nodes.members().all().iter().any(is_short) && !fail_point("taken_space_costs_no_value")
+    }
+
+    /// Tries to move an object without evicting a value: from memory to a slower class, and from a full disk to the place
+    /// of colder copies or to free memory.
     ///
-    /// Unread content fills the disks while the memory is empty. Without this, each disk node that leaves would cost
-    /// values that exist nowhere else, although the cache has room for them.
+    /// One class can be full while another is empty. Without this, each node that leaves would cost values that exist
+    /// nowhere else, although the cache has room for them.
     async fn spare_values(
         &self,
         object: &Arc<Object>,
@@ -96,13 +115,20 @@ impl Maintenance {
     ) -> Option<Moved> {
         let own = self.objects.class_of(object);
         let changes_class = matches!(destination, Destination::Class(class) if class != own);
-        if own.is_memory() || changes_class {
+        if changes_class || object.is_dead() || fail_point("moves_use_other_classes") {
             return None;
         }
-        for (destination, may_evict) in [
-            (destination, MayEvict::ColderCopies),
-            (Destination::Class(NodeClass::Memory), MayEvict::Nothing),
-        ] {
+        let places = if own.is_memory() {
+            let classes = self.placement.classes_for(object.key()).into_iter();
+            let slower = classes.filter(|class| !class.is_memory());
+            Vec::from_iter(slower.map(|class| (Destination::Class(class), MayEvict::ColderCopies)))
+        } else {
+            vec![
+                (destination, MayEvict::ColderCopies),
+                (Destination::Class(NodeClass::Memory), MayEvict::Nothing),
+            ]
+        };
+        for (destination, may_evict) in places {
             if let Ok(Some(moved)) = self.attempt(object, destination, may_evict, true).await {
                 return Some(moved);
             }

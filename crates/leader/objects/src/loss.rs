@@ -3,6 +3,8 @@
 //! Every decision about a loss compares these two ranks. With a definition for each feature, each new pair of features
 //! disagreed about some object, and one of them deleted it.
 
+use infinicache_keys::role::Role;
+
 /// The size below which a client's value counts as small on disk. Its chunks then take a far larger share of a disk
 /// node's memory than of its disk.
 const SMALL_VALUE_BYTES: u64 = 64 << 10;
@@ -33,6 +35,8 @@ pub enum MayEvict {
     Nothing,
     /// What has another copy, was used before the object, and is not being read.
     ColderCopies,
+    /// What has another copy, and is not being read.
+    Copies,
     /// What has another copy, and the only copies that have been idle for `--protect-recent`.
     CopiesAndIdleValues,
     /// Also recently used only copies, after all others.
@@ -57,9 +61,14 @@ impl Loss {
     }
 
     /// Returns whether an object of `size` bytes with this rank is a small value of a client. The small files of a model
-    /// are not, because its memory nodes cannot stop until they have moved too.
-    pub(crate) fn is_small_value(self, size: u64) -> bool {
-        size < SMALL_VALUE_BYTES && !matches!(self, Self::Refetchable | Self::Pinned)
+    /// are not, because its memory nodes cannot stop until they have moved too. Nor is the short last part of a value,
+    /// because the whole value would be evicted with it.
+    pub(crate) fn is_small_value(self, role: Role, size: u64) -> bool {
+        let is_part = matches!(
+            role,
+            Role::Extent | Role::Upload | Role::Segment | Role::Staged
+        );
+        size < SMALL_VALUE_BYTES && !is_part && !matches!(self, Self::Refetchable | Self::Pinned)
     }
 }
 

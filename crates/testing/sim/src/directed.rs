@@ -11,6 +11,7 @@
 //! - `preemption`: nodes leave, and no replacement can start.
 //! - `moves`: a value moves between classes.
 //! - `disks`: disks fill up, fail and hang at random.
+//! - `crowded_repair`: nodes leave a cache that is full of values.
 //! - `direct_links`: a client's units race with the leader's messages.
 //! - `gateway`: S3 requests, and the page requests of mirrors.
 //! - `hosts`: nodes share hosts, which start late and die.
@@ -34,6 +35,7 @@ mod any_client;
 mod backlog_hosts;
 mod backlog_leaders;
 mod changes;
+mod crowded_repair;
 mod dead_host;
 mod departures;
 mod direct_links;
@@ -167,6 +169,7 @@ pub(crate) fn swarm(directed: Directed) -> Swarm {
             drain: "60s",
             ..small((3, 1, 2))
         },
+        Directed::CrowdedRepair => crowded_repair::swarm(),
         Directed::FullDisks | Directed::DamagedDisks => crate::disk_plan::swarm(),
         _ if directed.writes_back() => write_back::swarm(directed),
         _ => small((5, 1, 1)),
@@ -283,6 +286,7 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::LateWrite => hosts::play(world, backlog_leaders::late_write(world.clone())).await,
         Directed::BacklogOnHosts => hosts::play(world, write_back::lost_host(world.clone())).await,
         Directed::FullDisks | Directed::DamagedDisks => disks::play(world).await,
+        Directed::CrowdedRepair => hosts::play(world, crowded_repair::run(world.clone())).await,
         Directed::RandomSettings => random_settings::play(world).await,
         Directed::WeakPromotion => hosts::play(world, moves::weak_promotion(world.clone())).await,
         Directed::Flush => internal_objects::flush(world).await,

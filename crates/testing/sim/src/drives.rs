@@ -25,6 +25,13 @@ use crate::{
     swarm::Swarm,
 };
 
+/// The margin that a disk node keeps on its file system by default.
+const KEEP_FREE_PERCENT: u64 = 20;
+
+/// The longest time for which an obstructed drive fails reads, and the least time for which it has worked before. A node
+/// takes errors for damage once they have lasted 5 s, and it retries once a second.
+const READ_OUTAGE: Duration = Duration::from_secs(3);
+
 /// The drives of all disk nodes.
 #[derive(Debug)]
 pub(crate) struct Drives {
@@ -112,7 +119,7 @@ impl Drives {
         file
     }
 
-    /// Makes some drives fill up, fail writes or hang for a while. None of that harms what they have stored.
+    /// Makes some drives fill up, fail or hang for a while. None of that harms what they have stored.
     pub(crate) fn obstruct(&self) {
         let until = end_of_fault();
         let fault = one_of(&[
@@ -123,9 +130,19 @@ impl Drives {
             Some(DriveFault::Frozen),
             Some(DriveFault::Hangs),
             Some(DriveFault::Hangs),
+            Some(DriveFault::FailsReads(100)),
+            Some(DriveFault::FailsReads(100)),
         ]);
         for (index, drive) in self.some_of_first(self.count()) {
             let mut drive = drive.lock();
+            let mut until = until;
+            if let Some(DriveFault::FailsReads(_)) = fault {
+                let now = clock::now();
+                if drive.fault.is_some_and(|(_, end)| now < end + READ_OUTAGE) {
+                    continue;
+                }
+                until = now + READ_OUTAGE;
+            }
             if let Some(fault) = fault {
                 info!(index, ?fault, "a drive fails");
                 drive.fault = Some((fault, until));
@@ -147,6 +164,21 @@ impl Drives {
             let mut file_system = drive.file_system.lock();
             let until = clock::now() + Duration::from_hours(24);
             file_system.other_bytes = Some((file_system.total_bytes, until));
+        }
+    }
+
+    /// Lets another program take all but `bytes` for each drive beyond the nodes' margin, until the drives are mended.
+    pub(crate) fn leave_spare(&self, bytes: u64) {
+        info!(bytes, "another program nearly fills the file systems");
+        for drive in &self.drives {
+            let shared = drive.lock().file_system.clone();
+            let shares =
+                |other: &&Arc<Mutex<Drive>>| Arc::ptr_eq(&other.lock().file_system, &shared);
+            let spare = bytes * self.drives.iter().filter(shares).count() as u64;
+            let mut file_system = shared.lock();
+            let usable = file_system.total_bytes / 100 * (100 - KEEP_FREE_PERCENT);
+            let other = usable.saturating_sub(file_system.node_bytes + spare);
+            file_system.other_bytes = Some((other, clock::now() + Duration::from_hours(24)));
         }
     }
 

@@ -313,6 +313,11 @@ pub const RULES: &[Rule] = &[
         "a unit that a hung disk does not return is not reported as missing",
     ),
     rule(
+        "heads_wait_for_demotion",
+        Directed::CrowdedRepair,
+        "the head of an upload waits for cold values to move to disk before it evicts one",
+    ),
+    rule(
         "held_witness_is_watched",
         Directed::ColdStart,
         "a new replica gives a leader with members one lease to write to the witness",
@@ -503,6 +508,11 @@ pub const RULES: &[Rule] = &[
         "a move does not replace a value by a copy that survives fewer failures",
     ),
     rule(
+        "moves_use_other_classes",
+        Directed::CrowdedRepair,
+        "a repair or a drain evicts no value while another class has room",
+    ),
+    rule(
         "no_key_lease_during_a_change",
         Directed::LeasedKey,
         "no lease is granted on a key that is locked",
@@ -581,6 +591,11 @@ pub const RULES: &[Rule] = &[
         "published_write_is_released",
         Directed::LostAfterFlush,
         "a write whose bytes are lost after its publication is read from the origin",
+    ),
+    rule(
+        "read_errors_end",
+        Directed::FullDisks,
+        "read errors count as damage only if the disk has not worked in between",
     ),
     rule(
         "readmitted_after_removal",
@@ -721,6 +736,11 @@ pub const RULES: &[Rule] = &[
         "superseded_go_first",
         Directed::Covered,
         "a new link first resends the unacknowledged deletes of chunks that were overwritten in place",
+    ),
+    rule(
+        "taken_space_costs_no_value",
+        Directed::CrowdedRepair,
+        "a repair evicts no value while other programs keep its class below its capacity",
     ),
     rule(
         "tickets_leave_room",

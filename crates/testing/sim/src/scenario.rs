@@ -482,6 +482,8 @@ pub enum Directed {
     FullDisks,
     /// Like `FullDisks`, but disks also fail reads, and return other bytes.
     DamagedDisks,
+    /// Nodes leave while the memory is full of values, and the disks are empty or share a nearly full file system.
+    CrowdedRepair,
     /// The seed chooses the [`Feature`]s, their sizes and the faults.
     RandomSettings,
 }
@@ -596,6 +598,7 @@ impl Directed {
         Self::WeakPromotion,
         Self::FullDisks,
         Self::DamagedDisks,
+        Self::CrowdedRepair,
         Self::RandomSettings,
     ];
 
@@ -646,6 +649,7 @@ impl Directed {
                 | Self::NarrowUpload
                 | Self::SuppliedPages
                 | Self::RefetchedPages
+                | Self::CrowdedRepair
         )
     }
 
@@ -754,6 +758,7 @@ impl Directed {
             | Self::IdleBacklog
             | Self::FullDisks
             | Self::DamagedDisks
+            | Self::CrowdedRepair
             | Self::RandomSettings
             | Self::Uncommitted => Faults::Within,
             // These scenarios depend on an order of events that long random delays would break.

@@ -45,6 +45,15 @@ impl<'a> Evictor<'a> {
         }
     }
 
+    /// Returns the place in the order of eviction before which it may evict copies, if it may evict no only copy.
+    fn used_before(&self) -> u64 {
+        match self.may_evict {
+            MayEvict::Nothing => 0,
+            MayEvict::ColderCopies => self.last_use,
+            _ => u64::MAX,
+        }
+    }
+
     /// Returns the order in which it visits the candidates. That only saves time: each victim is checked by itself.
     pub(super) fn order(&self, metadata: &Metadata) -> Order {
         match self.may_evict {
@@ -52,8 +61,8 @@ impl<'a> Evictor<'a> {
                 before: 0,
                 max_values: 0,
             },
-            MayEvict::ColderCopies => Order::Colder {
-                before: self.last_use,
+            MayEvict::ColderCopies | MayEvict::Copies => Order::Colder {
+                before: self.used_before(),
                 // Without a backing store, no value has another copy.
                 max_values: if metadata.log.is_some() || fail_point("idle_moves_keep_values") {
                     MAX_PASSED
@@ -117,9 +126,8 @@ impl Eviction<'_> {
         }
         // Nothing forces such a move, so it neither ends a read nor waits for one. If it evicted what is warmer, two
         // objects could push each other out in turn.
-        let is_colder_copy = by.may_evict == MayEvict::ColderCopies
-            && class <= EvictionClass::IfNeeded
-            && object.last_use() < by.last_use
+        let is_colder_copy = class <= EvictionClass::IfNeeded
+            && object.last_use() < by.used_before()
             && (self.metadata.loss(object).has_other_copy()
                 || fail_point("idle_moves_keep_values"));
         if is_colder_copy {

@@ -9,7 +9,7 @@ use std::{
 };
 
 use infinicache_engine::Error;
-use infinicache_host::{backoff::Backoff, clock};
+use infinicache_host::{backoff::Backoff, clock, fail_point};
 use infinicache_keys::{role::Role, tenant::Prefix};
 use infinicache_pool::Member;
 use infinicache_wire::{MemberId, footprint::MAX_KEY_LEN_ON_DISK};
@@ -427,7 +427,8 @@ impl Reservations {
         self.metadata.catalog.victims(&wanted, eviction_class).ok()
     }
 
-    /// Reserves space for chunks of an existing object, and evicts what `may_evict` allows if that is necessary.
+    /// Reserves space for chunks of an existing object, and evicts what `may_evict` allows if that is necessary. Like a
+    /// write, it waits for demotion before it evicts a value.
     ///
     /// # Errors
     ///
@@ -438,6 +439,17 @@ impl Reservations {
         shares: &[Share],
         may_evict: MayEvict,
     ) -> Result<(), Error> {
+        let since = clock::now();
+        while may_evict.includes_only_copies() && !fail_point("moves_use_other_classes") {
+            let Err(full) = self.planner.reserve_leaving(shares, |_| 0) else {
+                return Ok(());
+            };
+            let pressure = self.pressures.of(full.member.class);
+            let waiting = pressure.wait_for_space(&full.member, full.total, since, may_evict);
+            if !waiting.await {
+                break;
+            }
+        }
         let by = Evictor {
             may_evict,
             last_use: object.last_use(),

@@ -11,7 +11,7 @@ use tracing::info;
 
 use crate::{
     directed::hosts::Outcome,
-    draw::pick,
+    draw::{one_of, pick},
     history::BUCKET,
     redis::Redis,
     s3::{Request, bucket_client, completion_document},
@@ -126,7 +126,8 @@ async fn upload(run: &Run, bucket: &str, name: &str, value: Bytes) -> Outcome {
     .await?;
     let target = format!("{name}?uploadId={}", created.elements("UploadId").concat());
     let mut etags = Vec::new();
-    for (number, part) in (1..).zip(value.chunks(value.len().div_ceil(2))) {
+    let last_bytes = one_of(&[value.len() / 2, value.len().min(2_000) / 2]);
+    for (number, part) in (1..).zip(value.chunks(value.len() - last_bytes)) {
         let put = Request::in_bucket("PUT", bucket, &format!("{target}&partNumber={number}"));
         etags.push(send(put.body(value.slice_ref(part))).await?.etag());
     }

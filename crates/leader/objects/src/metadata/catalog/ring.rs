@@ -97,7 +97,7 @@ impl KeptUsage {
 
 /// Returns the number of chunks of `object` if it is a small value, and otherwise 0.
 fn small_chunks(object: &Object, loss: Loss) -> u64 {
-    if loss.is_small_value(object.size()) {
+    if loss.is_small_value(object.role(), object.size()) {
         object.code().width() as u64
     } else {
         0
@@ -254,7 +254,7 @@ impl Ring {
         };
         let position = (object.reference_bit().stamp(), slot);
         let loss = self.retention.base_loss(object);
-        let queue = Queue::of(loss, object.size());
+        let queue = Queue::of(loss, object);
         self.queued[slot as usize] = position.0;
         self.losses[slot as usize] = loss;
         self.levels[usize::from(level)]
@@ -274,7 +274,7 @@ impl Ring {
     fn dequeue(&mut self, object: &Object, slot: u32) {
         let position = (self.queued[slot as usize], slot);
         let loss = self.losses[slot as usize];
-        let queue = Queue::of(loss, object.size());
+        let queue = Queue::of(loss, object);
         let level = usize::from(object.residence.level());
         let was_queued = self.levels[level].of_mut(queue).remove(&position);
         if was_queued {
@@ -376,7 +376,7 @@ impl Ring {
                     if tenant.slots.insert(slot) {
                         tenant.tally.add(object, is_visible);
                         if !object.residence.is_parked() {
-                            let queue = Queue::of(self.losses[slot as usize], object.size());
+                            let queue = Queue::of(self.losses[slot as usize], object);
                             let queue = tenant.queues.of_mut(queue);
                             queue.insert((self.queued[slot as usize], slot));
                         }

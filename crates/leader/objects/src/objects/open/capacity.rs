@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use infinicache_engine::Error;
 use infinicache_erasure::Code;
-use infinicache_host::{boxed, clock};
+use infinicache_host::{boxed, clock, fail_point};
 use infinicache_pool::Member;
 use infinicache_wire::WriteId;
 use tracing::trace;
@@ -45,8 +45,11 @@ impl Writes {
             .members
             .iter()
             .all(|it| total <= it.memory.planned());
+        // A head has no bytes, but its label needs room too.
+        let has_arrived =
+            ahead > 0 || write.size == Some(0) && !fail_point("heads_wait_for_demotion");
         let since = clock::now();
-        while can_fit && ahead > 0 && self.reserve_free(id, ahead)? == 0 {
+        while can_fit && has_arrived && !self.try_reserve_free(id, ahead)? {
             let (needed, full) = {
                 let state = write.state();
                 let needed = write.share(ahead).saturating_sub(state.reserved);
@@ -69,6 +72,20 @@ impl Writes {
             }
         }
         Ok(())
+    }
+
+    /// Waits for cold values to move to the next class, until `substitute` has room for what `write` has reserved.
+    pub(super) async fn wait_for_demotion_from(&self, substitute: &Member, write: &OpenWrite) {
+        let pressure = self.reservations.pressures.of(write.class);
+        let needed = write.state().reserved;
+        let since = clock::now();
+        while substitute.memory.free() < needed {
+            let may_evict = self.reservations.may_evict(write);
+            let waiting = pressure.wait_for_space(substitute, needed, since, may_evict);
+            if !waiting.await {
+                break;
+            }
+        }
     }
 
     fn try_ensure_capacity(
@@ -150,6 +167,11 @@ impl Writes {
     /// Reserves free space for the first `bytes` of a write. Returns `bytes`, or 0 if there is not
     /// enough.
     pub(crate) fn reserve_free(&self, write: WriteId, bytes: u64) -> Result<u64, Error> {
+        let is_reserved = self.try_reserve_free(write, bytes)?;
+        Ok(if is_reserved { bytes } else { 0 })
+    }
+
+    fn try_reserve_free(&self, write: WriteId, bytes: u64) -> Result<bool, Error> {
         let write = self.open.get(write).ok_or(Error::NoWrite)?;
         write.touch();
         let mut state = write.state();
@@ -160,16 +182,16 @@ impl Writes {
             .count_for_quotas(&write, &mut state, bytes)?
             .is_err()
         {
-            return Ok(0);
+            return Ok(false);
         }
         let share = write.share(bytes).max(state.reserved);
         let needed = share - state.reserved;
         let planner = &self.reservations.planner;
         if !planner.reserve_unused(&state.members, needed) {
-            return Ok(0);
+            return Ok(false);
         }
         write.set_reserved(&mut state, share);
-        Ok(bytes)
+        Ok(true)
     }
 
     /// Counts `bytes` that a head shares with other values toward its quotas, evicting if necessary.

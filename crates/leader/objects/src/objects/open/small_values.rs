@@ -18,7 +18,9 @@ impl Writes {
     /// Returns whether `object` is a small value, which displaces nothing on disk.
     pub fn is_small_value(&self, object: &Object) -> bool {
         let retention = self.deletes.metadata.catalog.retention();
-        retention.base_loss(object).is_small_value(object.size())
+        retention
+            .base_loss(object)
+            .is_small_value(object.role(), object.size())
     }
 
     /// Restricts a write outside memory to free space, if it brings a small value there.
@@ -40,7 +42,7 @@ impl Writes {
             (None, Some(size)) => {
                 let loss = self.reservations.loss_of(write);
                 let overflows = || self.placement.classes_for(&write.key)[0] < write.class;
-                loss.is_small_value(size) && !loss.is_kept() && !overflows()
+                loss.is_small_value(write.role, size) && !loss.is_kept() && !overflows()
             }
             (None, None) => false,
         };

@@ -29,6 +29,7 @@ impl Writes {
                 }
                 continue;
             }
+            self.wait_for_demotion_from(&substitute, &write).await;
             let attempt = || self.try_substitute(&write, index, &substitute);
             if let Some(placed) = self.reservations.until_capacity(attempt).await? {
                 return Ok(placed);

@@ -10,7 +10,7 @@ use std::{
 
 use infinicache_keys::tenant::Prefix;
 
-use crate::loss::Loss;
+use crate::{loss::Loss, object::Object};
 
 /// The maximum number of objects that one iteration requeues, which bounds how long it holds the
 /// ring lock. Any other used objects are visited last, in their old order.
@@ -97,9 +97,9 @@ pub(super) enum Step {
 }
 
 impl Queue {
-    /// Returns the queue of the objects of `size` bytes with the rank `loss`.
-    pub(super) fn of(loss: Loss, size: u64) -> Self {
-        match (loss, loss.is_small_value(size)) {
+    /// Returns the queue of `object`, which has the rank `loss`.
+    pub(super) fn of(loss: Loss, object: &Object) -> Self {
+        match (loss, loss.is_small_value(object.role(), object.size())) {
             (Loss::Refetchable, _) => Self::Copies,
             (Loss::BackedUp | Loss::OnlyCopy, false) => Self::Values,
             (Loss::BackedUp | Loss::OnlyCopy, true) => Self::SmallValues,
