@@ -47,6 +47,8 @@ pub enum WriteCondition {
 /// An error from a step that blocks.
 pub(crate) enum Failure {
     Condition,
+    /// The name leads through this link to the file of another key.
+    Link(PathBuf),
     Io(io::Error),
 }
 
@@ -144,7 +146,7 @@ impl Writer<'_> {
     }
 
     /// Deletes a file or a marker, and the unmarked directories that become empty. Succeeds if there
-    /// is no such object.
+    /// is no such object. Fails if the file has another key too, because of a linked directory.
     pub(crate) async fn delete<E>(
         &self,
         name: &str,
@@ -158,6 +160,9 @@ impl Writer<'_> {
                 return Ok(sync_directories(&root, &path)?);
             }
             check(&path, &condition)?;
+            if let Some(link) = link_within(&root, &name)? {
+                return Err(Failure::Link(link));
+            }
             if name.ends_with('/') {
                 unmark(&path)?;
                 let _ = fs::remove_dir(&path);
@@ -218,6 +223,12 @@ impl Writer<'_> {
             let error = match work(&root, deadline) {
                 Ok(value) => return Ok(Ok(Some(value))),
                 Err(Failure::Condition) => return Ok(Ok(None)),
+                Err(Failure::Link(link)) => {
+                    return Err(OriginError::config(format!(
+                        "{link:?} is a symbolic link within the origin's directory, so a delete below it would \
+                         delete another key; remove the link itself"
+                    )));
+                }
                 Err(Failure::Io(error)) => error,
             };
             match error.kind() {
@@ -236,6 +247,22 @@ impl Writer<'_> {
         let value = result.map_err(|()| WriteError::InvalidKey)?;
         value.ok_or(WriteError::ConditionFailed)
     }
+}
+
+/// Returns the directory above `name` that is a link to another place below `root`, relative to `root`.
+///
+/// A listing shows such files twice. So whoever deletes all that is listed below `latest/` would delete the step that
+/// it links to.
+fn link_within(root: &Path, name: &str) -> io::Result<Option<PathBuf>> {
+    // A marker is the directory itself.
+    let directory = Path::new(name.rsplit_once('/').map_or("", |(parent, _)| parent));
+    for above in directory.ancestors().filter(|it| *it != Path::new("")) {
+        let path = root.join(above);
+        if path.is_symlink() && path.canonicalize()?.starts_with(root.canonicalize()?) {
+            return Ok(Some(above.into()));
+        }
+    }
+    Ok(None)
 }
 
 /// Syncs the directories that exist from `path` up to `root`. Any of them may have been created or

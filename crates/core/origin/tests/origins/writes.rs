@@ -1,6 +1,6 @@
 //! Writes to directories, and to stores that do not respond.
 
-use std::{fs, sync::Arc};
+use std::{fs, os::unix::fs::symlink, sync::Arc};
 
 use bytes::Bytes;
 use futures_util::{Stream, stream};
@@ -64,6 +64,27 @@ async fn directory_is_written_under_conditions() {
         origin.delete(key.as_bytes(), Always).await.unwrap();
     }
     assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
+}
+
+#[tokio::test]
+async fn delete_does_not_reach_another_key_through_a_link() {
+    let [directory, volume] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let origin = open(&format!("file://{}/{{key}}", directory.path().display()));
+    put(&origin, "run/100/d/f", Always).await.unwrap();
+    symlink("100", directory.path().join("run/latest")).unwrap();
+    symlink("100/d/f", directory.path().join("run/file")).unwrap();
+    symlink(volume.path(), directory.path().join("volume")).unwrap();
+    put(&origin, "volume/f", Always).await.unwrap();
+
+    let refused = origin.delete(b"run/latest/d/f", Always).await.unwrap_err();
+    assert!(format!("{refused:?}").contains("run/latest"), "{refused:?}");
+    for key in ["run/file", "volume/f"] {
+        origin.delete(key.as_bytes(), Always).await.unwrap();
+    }
+    let listed = origin.list_objects(b"").await.unwrap().unwrap();
+    let mut keys = Vec::from_iter(listed.into_iter().map(|object| object.key));
+    keys.retain(|key| !key.ends_with('/'));
+    assert_eq!(keys, ["run/100/d/f", "run/latest/d/f"]);
 }
 
 #[tokio::test]
