@@ -110,6 +110,17 @@ class Buckets(Outages):
             statuses = together(4, lambda index: self.status(f"/models?list-type=2&prefix={queries[index]}"))
             self.assertEqual(statuses, [503] * 4)
 
+    def test_a_hub_may_forbid_the_list_of_branches(self):
+        hub, files = Hub(self.sandbox), model("branches")
+        hub.add("acme/open", files)
+        hub.refs = lambda *_: error(403, None, "This path is not allowed")
+        cache = self.start(*mirror_of("huggingface", hub, "auth-ttl=1s"), ONE_ROUND).wake()
+        cache.warm("--pin", "hf://acme/open")
+        self.assertEqual(fetch(cache.url, "/api/models/acme/open/refs").status, 403)
+        time.sleep(1.1)
+        with hub.down():
+            self.assert_same(self.load("hf://acme/open"), files)
+
     def test_a_slow_or_refusing_hub_is_not_down(self):
         hub, files, newer = Hub(self.sandbox), model("first"), model("the second")
         repository = hub.add("acme/model", files)

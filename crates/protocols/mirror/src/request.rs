@@ -25,6 +25,11 @@ pub(crate) trait MetadataRequest: Clone + Send + Sync + 'static {
         false
     }
 
+    /// Returns whether an upstream may forbid it for every repository, so that a 403 says nothing about this one.
+    fn is_optional(&self) -> bool {
+        false
+    }
+
     /// Returns the branch that it names, if other requests name that too.
     fn branch(&self) -> Option<&str> {
         None

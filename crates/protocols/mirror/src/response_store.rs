@@ -61,11 +61,13 @@ impl ResponseStore {
         }
     }
 
-    /// Withdraws the public responses that the refusal of an anonymous request contradicts.
+    /// Withdraws all earlier public responses about the repository, after the denial of an anonymous request.
+    pub(crate) fn withdraw_repository(&self, caller: &Caller, denial: &Arc<MetadataResponse>) {
+        self.storage.put(self.denial_key(caller), denial.clone());
+    }
+
+    /// Withdraws the public response that the refusal of an anonymous request contradicts.
     pub(crate) fn withdraw(&self, caller: &Caller, name: &str, refusal: &Arc<MetadataResponse>) {
-        if refusal.is_denied() {
-            self.storage.put(self.denial_key(caller), refusal.clone());
-        }
         // The request that led here has copied the cache's response, if it has one.
         let key = self.key(caller, name);
         if self.storage.copy(&key).is_some_and(|it| it.is_public) {

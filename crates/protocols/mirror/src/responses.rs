@@ -374,6 +374,9 @@ impl Responses {
         self.store.put(caller, &request.name(), response.clone());
         if !response.is_granted() {
             if caller.credentials.is_none() {
+                if response.is_denied() && !(request.is_optional() && response.status == 403) {
+                    self.store.withdraw_repository(caller, response);
+                }
                 self.store.withdraw(caller, &request.name(), response);
             }
             return;

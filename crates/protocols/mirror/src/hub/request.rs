@@ -185,6 +185,11 @@ impl MetadataRequest for HubRequest {
         !matches!(self.route.operation, Operation::File | Operation::Blob)
     }
 
+    /// A proxy with a list of allowed paths often lacks this one, which downloads do not need.
+    fn is_optional(&self) -> bool {
+        self.route.operation == Operation::Refs
+    }
+
     fn branch(&self) -> Option<&str> {
         let default = (self.route.operation == Operation::Info).then_some("main");
         self.route
