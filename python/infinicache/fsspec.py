@@ -50,6 +50,20 @@ def _error(number: int, path: str) -> OSError:
     return OSError(number, os.strerror(number), path)
 
 
+class _CopyPlan:
+    """Stands in for a file system in fsspec's `copy`, to learn which target fsspec chooses for each path."""
+
+    def __init__(self, fs: FileSystem) -> None:
+        self._fs = fs
+        self.targets: dict[str, str] = {}
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._fs, name)
+
+    def cp_file(self, path1: str, path2: str, **_: Any) -> None:
+        self.targets[self._fs._strip_protocol(path1)] = self._fs._strip_protocol(path2)
+
+
 class FileSystem(AbstractFileSystem):
     """The buckets of a cache. Its storage options are either `client`, or the arguments of `Client`."""
 
@@ -169,8 +183,36 @@ class FileSystem(AbstractFileSystem):
         paths = [it for it in self.expand_path(path, recursive=recursive, maxdepth=maxdepth) if "/" in it]
         self.client.delete_many(paths)
         if recursive:
-            markers = self.client.stat_many(f"{it}/" for it in paths)
-            self.client.delete_many(it.path for it in markers if it)
+            self._delete_markers(paths)
+
+    def _delete_markers(self, directories: Iterable[str]) -> None:
+        markers = self.client.stat_many(f"{it}/" for it in directories if "/" in it)
+        self.client.delete_many(it.path for it in markers if it)
+
+    def mv(
+        self,
+        path1: str | list[str],
+        path2: str | list[str],
+        recursive: bool = False,
+        maxdepth: int | None = None,
+        **_: Any,
+    ) -> None:
+        # The inherited method lists the source again to delete it, and so deletes copies and files that it never copied.
+        if path1 == path2:
+            return
+        # A local directory moves without `recursive` too.
+        recursive = recursive or isinstance(path1, str) and self.isdir(path1)
+        plan = _CopyPlan(self)
+        AbstractFileSystem.copy(plan, path1, path2, recursive=recursive, maxdepth=maxdepth)
+        moves = {source: target for source, target in plan.targets.items() if source != target}
+        files = {source: target for source, target in moves.items() if not self.isdir(source)}
+        targets = set(files.values())
+        if len(targets) < len(files) or not targets.isdisjoint(plan.targets):
+            raise OSError(errno.EINVAL, "the move would overwrite one of its own files", path1)
+        for source, target in files.items():
+            self.client.copy(source, target)
+        self.client.delete_many(files)
+        self._delete_markers(moves.keys() - files.keys())
 
     def open(
         self,

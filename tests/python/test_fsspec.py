@@ -1,5 +1,6 @@
 """fsspec's own abstract tests, and what they leave out."""
 
+import contextlib
 import errno
 import io
 import itertools
@@ -118,6 +119,25 @@ class TestFiles(Fixtures):
         assert fs.cat(path) == b"old"
 
     @pytest.mark.parametrize("bucket", ["scratch", "results", "ckpt"])
+    @pytest.mark.parametrize(
+        ("source", "target", "options", "expected"),
+        [
+            ("run", "new", {}, ["new/a", "new/logs/a"]),
+            ("run", "run/old", {"recursive": True}, ["run/old/a", "run/old/logs/a"]),
+            ("run", "new", {"recursive": True, "maxdepth": 1}, ["new", "run/logs/a"]),
+            ("run/a", "run", {}, ["run/a", "run/logs/a"]),
+            ("run/", "run/logs/", {"recursive": True}, None),
+        ],
+    )
+    def test_move_loses_no_file(
+        self, fs: Any, fs_path: str, source: str, target: str, options: Any, expected: list[str] | None
+    ) -> None:
+        fs.pipe({f"{fs_path}/run/a": b"1", f"{fs_path}/run/logs/a": b"2"})
+        with contextlib.nullcontext() if expected else pytest.raises(OSError, match="its own files"):
+            fs.mv(f"{fs_path}/{source}", f"{fs_path}/{target}", **options)
+        names = expected or ["run/a", "run/logs/a"]
+        assert fs.cat(fs.find(fs_path)) == {f"{fs_path}/{names[0]}": b"1", f"{fs_path}/{names[1]}": b"2"}
+
     def test_append(self, fs: Any, client: Client, bucket: str) -> None:
         path = f"{bucket}/appended"
         with fs.open(path, "ab", content_type="text/csv", metadata={"run": "1"}) as file:
