@@ -88,6 +88,7 @@ impl Preview {
             batch: 1,
         };
         let mut on_disks = None;
+        let mut requested_on_host = on_host;
         let mut text = format!(
             "nodes:      up to {nodes}, each with {} and {} CPU; code {}\n\
              proxies:    {}, each with {} and {} CPU\n\
@@ -114,10 +115,15 @@ impl Preview {
             let [disk, memory, cpu] =
                 [class.disk, class.memory, class.cpu].map(Option::unwrap_or_default);
             let (nodes, disk) = (class.max as u64, quantity::memory(&disk)?);
+            let nodes_on_host = nodes.div_ceil(self.hosts.into());
+            let memory_on_host = nodes_on_host * quantity::memory(&memory)?;
+            requested_on_host += memory_on_host;
             text += &format!(
-                "disk nodes: {nodes}, each with {memory} and {cpu} CPU, and {} of disk; up to {} on a host\n",
+                "disk nodes: {nodes}, each with {memory} and {cpu} CPU, and {} of disk; up to {} of memory and {} of \
+                 disk on a host\n",
                 human::bytes(disk),
-                human::bytes(nodes.div_ceil(self.hosts.into()) * disk),
+                human::bytes(memory_on_host),
+                human::bytes(nodes_on_host * disk),
             );
             on_disks = Some(FullNodes {
                 count: nodes,
@@ -134,7 +140,7 @@ impl Preview {
                 text += &format!("warning:    {warning}\n");
             }
         }
-        if on_host > self.host_memory.0 {
+        if requested_on_host > self.host_memory.0 {
             text += "warning:    the nodes do not fit on these hosts: use more or larger ones\n";
         }
         if self.hosts == 1 && self.survive == Some(Survive::Host) {
@@ -180,7 +186,8 @@ mod tests {
             std::fs::read_to_string(guide).unwrap().contains(&text),
             "{text}"
         );
-        preview.host_memory = ByteSize(8 << 30);
+        // The memory nodes alone would fit.
+        preview.host_memory = ByteSize(16 << 30);
         assert!(preview.text().unwrap().contains("do not fit"));
         preview.disks = Some(ByteSize(500));
         assert!(preview.text().unwrap().contains("only 500 bytes"));
