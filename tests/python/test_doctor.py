@@ -3,6 +3,8 @@
 import json
 import random
 from collections.abc import Iterator
+from pathlib import Path
+from unittest.mock import ANY
 
 import ports
 import pytest
@@ -20,7 +22,7 @@ def full(origin: Minio) -> Iterator[Full]:
         yield full
 
 
-def doctor(full: Full, *arguments: str, status: int = 0, **variables: str) -> dict[str, str]:
+def doctor(full: Full, *arguments: str, status: object = 0, **variables: str) -> dict[str, str]:
     """Returns `LEVEL: FOUND > ADVICE` by subject."""
     variables = full.variables("{redis}") | variables
     server = variables["INFINICACHE_SERVERS"]
@@ -77,6 +79,15 @@ def test_each_failure_names_its_fix(full: Full) -> None:
 def test_web_server_that_is_down_is_no_wrong_name() -> None:
     with ports.start([f"web={closed_port()}/files"]) as full:
         assert doctor(full, "s3://web/model/file", status=1)["origin of web/model/file"].startswith("bad")
+
+
+def test_blocked_flush_is_bad(tmp_path: Path) -> None:
+    (tmp_path / "run").write_text("a file in place of a directory")
+    with ports.start([f"ckpt=file://{tmp_path},write=back,survive=nodes"]) as full:
+        assert doctor(full)["bucket ckpt"].startswith("good")
+        full.cache.client().put("ckpt/run/shard", b"weights")
+        found = until(lambda: doctor(full, status=ANY).get("flush of ckpt"))
+        assert found.startswith("bad: the flush fails") and "flush ckpt --list" in found
 
 
 def test_failing_pin_and_small_cache_are_found() -> None:

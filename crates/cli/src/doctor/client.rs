@@ -5,8 +5,11 @@ use std::time::Duration;
 use anyhow::Result;
 use futures_util::{StreamExt, stream};
 use infinicache_client::{BucketClient, BucketOptions, ErrorKind, ListOptions, Name};
-use infinicache_remote::ProxySet;
-use infinicache_wire::control::{NodeState, NodeStatus, PoolStatus};
+use infinicache_remote::{LeaderClient, ProxySet};
+use infinicache_wire::{
+    control::{NodeState, NodeStatus, PoolStatus},
+    write_back::{BacklogReply, BacklogRequest},
+};
 
 use super::{
     content::Content,
@@ -41,8 +44,9 @@ pub async fn as_client(servers: &Servers, name: Option<&Name>) -> Result<Vec<Fin
         .map_or_else(BucketOptions::from_env, Subject::options)?;
     let client = servers.buckets_with(options.failover_wait(RETRY_WAIT))?;
 
-    let (mut findings, mut contents) = match servers.proxies().await {
-        Ok(proxies) => (pools(&proxies).await, contents(&proxies).await),
+    let proxies = servers.proxies().await;
+    let (mut findings, mut contents) = match &proxies {
+        Ok(proxies) => (pools(proxies).await, contents(proxies).await),
         Err(error) => {
             // A client of buckets and models does not need the Redis port.
             let found = format!("{error:#}");
@@ -65,7 +69,7 @@ pub async fn as_client(servers: &Servers, name: Option<&Name>) -> Result<Vec<Fin
         findings.extend(reading::check(&client, &subject).await);
         return Ok(findings);
     }
-    let mut others = buckets(&client).await;
+    let mut others = buckets(&client, proxies.as_ref().ok()).await;
     others.retain(|other| contents.iter().all(|known| known.subject != other.subject));
     findings.extend(contents.into_iter().chain(others));
     findings.push(match client.mirror_url().await {
@@ -117,8 +121,9 @@ async fn contents(proxies: &ProxySet) -> Vec<Finding> {
     findings
 }
 
-/// Lists one key of each bucket, for which the cache asks the bucket's origin.
-async fn buckets(client: &BucketClient) -> Vec<Finding> {
+/// Lists one key of each bucket, for which the cache asks the bucket's origin. With `proxies`, it also asks
+/// whether the bucket's writes reach that origin.
+async fn buckets(client: &BucketClient, proxies: Option<&ProxySet>) -> Vec<Finding> {
     let names = match client.has_gateway().await {
         Ok(false) => return vec![Finding::good("buckets", "none")],
         Ok(true) => client.list_buckets().await,
@@ -139,6 +144,11 @@ async fn buckets(client: &BucketClient) -> Vec<Finding> {
     };
     let list = async |name: &String| {
         let subject = format!("bucket {name}");
+        for leader in proxies.into_iter().flat_map(ProxySet::all) {
+            if let Some(finding) = blocked_flush(leader, name).await {
+                return finding;
+            }
+        }
         let first_key = ListOptions::default().limit(1);
         match client.bucket(name).list(&first_key).await {
             Ok(_) => Finding::good(&subject, "readable"),
@@ -152,6 +162,30 @@ async fn buckets(client: &BucketClient) -> Vec<Finding> {
     };
     let listings = stream::iter(names.iter().take(MAX_BUCKETS)).map(list);
     listings.buffered(16).collect().await
+}
+
+/// Returns a finding if the acknowledged writes of a write-back bucket do not reach its origin.
+async fn blocked_flush(leader: &LeaderClient, bucket: &str) -> Option<Finding> {
+    let prefix = format!("{bucket}/").into();
+    let found = match leader.backlog(&prefix, BacklogRequest::Flush(None)).await {
+        Ok(BacklogReply::Pending(pending)) if !pending.lost.is_empty() => format!(
+            "writes were lost before their upload, including {:?}, and later ones are held",
+            pending.lost
+        ),
+        Ok(BacklogReply::Pending(pending)) => format!(
+            "the flush fails: {:?}; unflushed writes: {}",
+            pending.failure?, pending.objects
+        ),
+        Ok(BacklogReply::UnnamedLoss) => {
+            "unflushed writes may have been lost with their nodes".into()
+        }
+        // A user who may not ask this gets a finding about the cache's content instead.
+        Ok(_) | Err(_) => return None,
+    };
+    let advice = format!(
+        "check the origin and its credentials, and run `infinicache flush {bucket} --list`"
+    );
+    Some(Finding::bad(&format!("flush of {bucket}"), found, &advice))
 }
 
 /// Checks that a mirror answers at `url`, which a flag or a variable may have given.

@@ -161,7 +161,9 @@ fn misconfigurations(subject: &str, node: &DynamicObject) -> Vec<Finding> {
         findings.push(Finding::bad(subject, "limits concurrent requests", advice));
     }
     let grace = settings::timeout(node).unwrap_or(300);
-    if grace < DRAIN + MIN_EVACUATION {
+    // A preemptible node has a short notice on purpose: a longer one would make the preempting job wait.
+    let is_preemptible = node.data.to_string().contains("INFINICACHE_PREEMPTIBLE");
+    if grace < DRAIN + MIN_EVACUATION && !is_preemptible {
         let found = format!("has only {grace} s to evacuate, of which Knative uses {DRAIN} s");
         let advice = "raise timeoutSeconds; 600 is recommended";
         findings.push(Finding::bad(subject, found, advice));
