@@ -23,7 +23,14 @@ struct Feature {
 
 /// Returns a warning for each setting of `plan` that can have no effect.
 pub(super) fn warnings(plan: &Plan) -> Vec<String> {
-    let mut warnings = classes_without_nodes(plan);
+    let mut warnings = Vec::new();
+    // The proxy reports an invalid code or policy file.
+    if let Ok(code) = Code::new(plan.data, plan.parity)
+        && let Ok(policies) = Policies::load(&plan.tiers, code, &StoreMetrics::default())
+    {
+        warnings.extend(classes_without_nodes(plan, &policies));
+        warnings.extend(preloads_without_origin(&plan.tiers, &policies));
+    }
     for feature in features(plan).iter().filter(|feature| !feature.is_present) {
         for (flag, _) in feature.flags.iter().filter(|(_, is_set)| *is_set) {
             let added_by = feature.added_by;
@@ -44,10 +51,7 @@ fn features(plan: &Plan) -> [Feature; 6] {
     }
     let has_mirrored = |sources: &[String]| {
         let mut sources = sources.iter().flat_map(|lines| lines.lines());
-        sources.any(|source| {
-            let name = Name::parse(source.trim());
-            matches!(name, Ok(Name::Repository(_) | Name::Image(_)))
-        })
+        sources.any(is_mirrored)
     };
     [
         Feature {
@@ -122,13 +126,8 @@ fn defaults<Options: Args + FromArgMatches>() -> Options {
 }
 
 /// Returns a warning for each class that a bucket, a mirror or a policy names, but no node has.
-fn classes_without_nodes(plan: &Plan) -> Vec<String> {
-    let Ok(code) = Code::new(plan.data, plan.parity) else {
-        return Vec::new();
-    };
-    // The proxy reports an invalid policy file.
-    let policies = Policies::load(&plan.tiers, code, &StoreMetrics::default());
-    let policies = policies.map(|policies| policies.all()).unwrap_or_default();
+fn classes_without_nodes(plan: &Plan, policies: &Policies) -> Vec<String> {
+    let policies = policies.all();
     let mut named = BTreeSet::from_iter(policies.iter().filter_map(|policy| policy.class));
     named.retain(|name| !name.is_memory() && plan.classes.iter().all(|it| it.class != *name));
     let warning = |class| {
@@ -138,6 +137,27 @@ fn classes_without_nodes(plan: &Plan) -> Vec<String> {
         )
     };
     named.into_iter().map(warning).collect()
+}
+
+fn is_mirrored(source: &str) -> bool {
+    let name = Name::parse(source.trim());
+    matches!(name, Ok(Name::Repository(_) | Name::Image(_)))
+}
+
+/// Returns a warning for each source to preload that is no model or image, and has no origin.
+fn preloads_without_origin(tiers: &TierOptions, policies: &Policies) -> Vec<String> {
+    let values = tiers.preload.iter().chain(&tiers.preload_pinned);
+    let sources = values.flat_map(|lines| lines.lines());
+    let lacks_origin = |source: &&str| {
+        !source.trim().is_empty() && !is_mirrored(source) && !policies.has_origin(source.as_bytes())
+    };
+    let warning = |source| {
+        format!(
+            "preloading {source:?} has no effect, because it has no origin: write BUCKET/ or BUCKET/PREFIX, \
+             without s3://, for a --bucket that has one"
+        )
+    };
+    sources.filter(lacks_origin).map(warning).collect()
 }
 
 #[cfg(test)]
@@ -170,6 +190,13 @@ mod tests {
             );
             assert_eq!(warnings_for(&format!("{setting} {feature}")), [""; 0]);
         }
+    }
+
+    #[test]
+    fn preload_needs_an_origin() {
+        let count =
+            |source| warnings_for(&format!("--bucket a=s3://o --bucket b --preload {source}")).len();
+        assert_eq!(["a/m/", "s3://a/m/", "b/m/", "c/"].map(count), [0, 1, 1, 1]);
     }
 
     #[test]

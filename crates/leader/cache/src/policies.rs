@@ -251,6 +251,11 @@ impl Policies {
         self.keys.all()
     }
 
+    /// Returns whether a policy gives the keys that start with `prefix` an origin.
+    pub fn has_origin(&self, prefix: &[u8]) -> bool {
+        self.sources.of(prefix).is_some()
+    }
+
     /// Returns each origin, and the pattern of its keys.
     pub fn origins_by_pattern(&self) -> Vec<(String, Arc<Origin>)> {
         self.sources.origins_by_pattern()

@@ -23,7 +23,7 @@ impl Keyspace {
         let origin = self.features.policies.sources.of(&stored);
         let no_origin = || {
             Error::Refused(
-                "no policy gives this prefix an origin; for a bucket, write NAME/ or NAME/PREFIX"
+                "no policy gives this prefix an origin; for a bucket, write NAME/ or NAME/PREFIX, without s3://"
                     .into(),
             )
         };
