@@ -118,7 +118,6 @@ class TestFiles(Fixtures):
                 fs.open(path, "w", **{option: "unknown"})
         assert fs.cat(path) == b"old"
 
-    @pytest.mark.parametrize("bucket", ["scratch", "results", "ckpt"])
     @pytest.mark.parametrize(
         ("source", "target", "options", "expected"),
         [
@@ -130,14 +129,15 @@ class TestFiles(Fixtures):
         ],
     )
     def test_move_loses_no_file(
-        self, fs: Any, fs_path: str, source: str, target: str, options: Any, expected: list[str] | None
+        self, fs: Any, path: str, source: str, target: str, options: Any, expected: list[str] | None
     ) -> None:
-        fs.pipe({f"{fs_path}/run/a": b"1", f"{fs_path}/run/logs/a": b"2"})
+        fs.pipe({f"{path}/run/a": b"1", f"{path}/run/logs/a": b"2"})
         with contextlib.nullcontext() if expected else pytest.raises(OSError, match="its own files"):
-            fs.mv(f"{fs_path}/{source}", f"{fs_path}/{target}", **options)
+            fs.mv(f"{path}/{source}", f"{path}/{target}", **options)
         names = expected or ["run/a", "run/logs/a"]
-        assert fs.cat(fs.find(fs_path)) == {f"{fs_path}/{names[0]}": b"1", f"{fs_path}/{names[1]}": b"2"}
+        assert fs.cat(fs.find(path)) == {f"{path}/{names[0]}": b"1", f"{path}/{names[1]}": b"2"}
 
+    @pytest.mark.parametrize("bucket", ["scratch", "results", "ckpt"])
     def test_append(self, fs: Any, client: Client, bucket: str) -> None:
         path = f"{bucket}/appended"
         with fs.open(path, "ab", content_type="text/csv", metadata={"run": "1"}) as file:
