@@ -303,6 +303,39 @@ async fn store_evicts_nothing_if_the_value_cannot_fit() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn store_at_its_limit_prefers_values_to_pages() {
+    let [store, files] = ["ranks", "ranks-origin"].map(Scratch::new);
+    let (policies, value) = (files.0.join("policies"), Value::new(1, 100_000));
+    let origin = format!("files/* origin=file://{}/{{key}}", files.0.display());
+    fs::write(&policies, format!("{origin}\ncold park-after=0s")).unwrap();
+    let cluster = Cluster::start(|up| {
+        let up = backing_up(up, store.0.display()).env("INFINICACHE_STORE_MAX_BYTES", 250_000);
+        up.env("INFINICACHE_POLICY_FILE", policies.display())
+    })
+    .await;
+    let mut raw = cluster.raw().await;
+    raw.set("cold", &value).await;
+    until_proxy_metric(&cluster, "objects_parked", 1).await;
+    for name in ["a", "b"] {
+        fs::write(files.0.join(name), value.bytes()).unwrap();
+        assert_eq!(
+            value_of(&cluster, &format!("files/{name}")).await,
+            Some(value)
+        );
+    }
+    until("the second page's backup is overdue", async || {
+        (proxy_metric(&cluster, "backup_lag_seconds").await >= 2).then_some(())
+    })
+    .await;
+    assert_eq!(raw.ask("EXISTS cold").await, ":1");
+
+    // Only the place of the first page's backup gives it this total.
+    raw.set("new", &Value::new(2, 120_000)).await;
+    until_proxy_metric(&cluster, "backed_up_bytes", 220_000).await;
+    assert_eq!(raw.ask("EXISTS cold").await, ":1");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn parking_is_preferred_to_evicting_without_a_backup() {
     let store = Scratch::new("waiting");
     let small = |up| backing_up(up, store.0.display()).nodes(3).memory("4MiB");

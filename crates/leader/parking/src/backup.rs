@@ -105,11 +105,19 @@ impl Backups {
         let held = size.clamp(self.share / PARALLEL, PART) as u32;
         let permits = self.unused.clone().acquire_many_owned(held).await;
         let mut limits = self.limits.lock().await;
-        let write = claim.object.upgrade().filter(|it| !it.is_dead());
-        let Some(write) = write.map(|it| it.write()).filter(|_| self.log.admits(size)) else {
+        let object = claim.object.upgrade().filter(|it| !it.is_dead());
+        let Some(object) = object.filter(|_| self.log.admits(size)) else {
             return true;
         };
-        if !limits.make_room(&self.cache, &self.log, size).await {
+        let write = object.write();
+        let loss = self
+            .cache
+            .shared
+            .backup_records
+            .loss_without_backup(&object);
+        // A reference would keep an eviction from freeing its memory meanwhile.
+        drop(object);
+        if !limits.make_room(&self.cache, &self.log, size, loss).await {
             return false;
         }
         let Some(backup) = Backup::begin(&self.log, size) else {

@@ -7,7 +7,7 @@ use std::{
 };
 
 use infinicache_host::{clock, task};
-use infinicache_objects::Object;
+use infinicache_objects::{Loss, Object};
 use infinicache_store::Log;
 use infinicache_wire::control::ProxyStatus;
 use tokio::time;
@@ -32,10 +32,11 @@ pub struct FinalBackup {
     timeout: Duration,
 }
 
-/// The values that await a backup, most recently used first, and their total size.
+/// The values that await a backup, and their total size. The highest rank comes first, because the time may not
+/// suffice for all, and within a rank the most recently used.
 #[derive(Default)]
 struct Remaining {
-    objects: Vec<(u64, Weak<Object>)>,
+    objects: Vec<((Loss, u64), Weak<Object>)>,
     bytes: u64,
 }
 
@@ -44,12 +45,13 @@ impl Remaining {
         let mut remaining = Self::default();
         cache.objects.catalog().for_each(|object| {
             if cache.shared.backup_records.awaits_backup(&object) {
-                let stamp = object.reference_bit().stamp();
-                remaining.objects.push((stamp, Arc::downgrade(&object)));
+                let loss = cache.shared.backup_records.loss_without_backup(&object);
+                let order = (loss, object.reference_bit().stamp());
+                remaining.objects.push((order, Arc::downgrade(&object)));
                 remaining.bytes += object.size();
             }
         });
-        remaining.objects.sort_by_key(|(stamp, _)| Reverse(*stamp));
+        remaining.objects.sort_by_key(|(order, _)| Reverse(*order));
         remaining
     }
 

@@ -2,12 +2,13 @@
 
 use std::{
     cmp::Reverse,
+    collections::BTreeMap,
     sync::{Arc, Weak},
     time::{Duration, Instant},
 };
 
 use infinicache_host::{clock, task};
-use infinicache_objects::Object;
+use infinicache_objects::{Loss, Object};
 use infinicache_store::{Log, StoreUsage};
 use tracing::warn;
 
@@ -19,21 +20,27 @@ const BLOCK: u64 = 4096;
 /// Enforces `--store-max-bytes` and `--store-max-objects`.
 pub(crate) struct StoreLimits {
     limits: StoreUsage,
-    /// The cached list of parked values and its creation time. Building it visits every object.
-    parked: Option<(Instant, ParkedValues)>,
+    /// The cached list of victims and its creation time. Building it visits every object.
+    victims: Option<(Instant, Victims)>,
 }
 
 impl StoreLimits {
     pub(crate) fn new(limits: StoreUsage) -> Self {
         Self {
             limits,
-            parked: None,
+            victims: None,
         }
     }
 
-    /// Evicts parked values until a value of `size` bytes fits, and returns whether it does. Evicts
-    /// nothing if that would not free enough.
-    pub(crate) async fn make_room(&mut self, cache: &Parking, log: &Log, size: u64) -> bool {
+    /// Removes content from the store until an object of `size` bytes with the rank `loss` fits, and returns whether it
+    /// does. Removes nothing if that would not free enough.
+    pub(crate) async fn make_room(
+        &mut self,
+        cache: &Parking,
+        log: &Log,
+        size: u64,
+        loss: Loss,
+    ) -> bool {
         let max = self.limits;
         let fits_without = |evicted: StoreUsage| {
             let usage = log.usage();
@@ -44,64 +51,133 @@ impl StoreLimits {
         if fits() {
             return true;
         }
-        let is_usable = |(listed, parked): &(Instant, ParkedValues)| {
+        let dearest = Victim::dearest_for(loss);
+        let is_usable = |(listed, victims): &(Instant, Victims)| {
             // Refresh a list that is too short sooner: more values may have been parked since.
-            let divisor = if fits_without(parked.usage) { 1 } else { 10 };
+            let divisor = if fits_without(victims.usage(dearest)) {
+                1
+            } else {
+                10
+            };
             clock::now() < *listed + cache.objects.catalog().sweep_interval() / divisor
         };
-        if !self.parked.as_ref().is_some_and(is_usable) {
+        if !self.victims.as_ref().is_some_and(is_usable) {
             let all = cache.clone();
-            let listed = task::spawn_blocking(move || ParkedValues::of(&all)).await;
-            self.parked = listed.ok().map(|it| (clock::now(), it));
+            let listed = task::spawn_blocking(move || Victims::of(&all)).await;
+            self.victims = listed.ok().map(|it| (clock::now(), it));
         }
         while !fits()
-            && let Some((_, parked)) = &mut self.parked
-            && fits_without(parked.usage)
-            && parked.evict_next(cache)
+            && let Some((_, victims)) = &mut self.victims
+            && fits_without(victims.usage(dearest))
+            && victims.remove_next(cache, dearest)
         {}
         fits()
     }
 }
 
-/// The values that exist only in the store, with their stamps and sizes, least recently used last.
-struct ParkedValues {
-    objects: Vec<(Weak<Object>, u64, u64)>,
-    usage: StoreUsage,
+/// The kinds of content that the store gives up for a new backup, cheapest first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Victim {
+    /// A parked object that can be fetched again.
+    ParkedCopy,
+    /// The backup of such an object that is on the nodes.
+    BackupOfCopy,
+    /// The backup of a pinned object that is on the nodes.
+    BackupOfPin,
+    /// A parked value that exists nowhere else.
+    ParkedValue,
 }
 
-impl ParkedValues {
-    fn of(cache: &Parking) -> Self {
-        let mut objects = Vec::new();
-        cache.objects.catalog().for_each(|it| {
-            if it.residence.is_parked()
-                && it.residence.backup().is_some()
-                && !cache.objects.loss(&it).is_kept()
-            {
-                objects.push((Arc::downgrade(&it), it.reference_bit().stamp(), it.size()));
-            }
-        });
-        objects.sort_by_key(|(_, stamp, _)| Reverse(*stamp));
-        let usage = StoreUsage {
-            objects: objects.len() as u64,
-            bytes: objects.iter().map(|(.., size)| size).sum(),
-        };
-        Self { objects, usage }
+impl Victim {
+    /// Returns `None` if the store must keep `object`, or does not have it.
+    fn of(cache: &Parking, object: &Object) -> Option<Self> {
+        object.residence.backup()?;
+        let loss = cache.shared.backup_records.loss_without_backup(object);
+        match (loss, object.residence.is_parked()) {
+            (Loss::Refetchable, true) => Some(Self::ParkedCopy),
+            (Loss::OnlyCopy, true) => Some(Self::ParkedValue),
+            // A backup that is still being written belongs to its task.
+            _ if !object.residence.is_backed_up() => None,
+            (Loss::Refetchable, false) => Some(Self::BackupOfCopy),
+            (Loss::Pinned, false) => Some(Self::BackupOfPin),
+            _ => None,
+        }
     }
 
-    /// Evicts the coldest value, unless it was used since it was listed. Returns `false` if the
-    /// list is empty.
-    fn evict_next(&mut self, cache: &Parking) -> bool {
-        let Some((object, stamp, size)) = self.objects.pop() else {
-            return false;
-        };
-        self.usage.objects -= 1;
-        self.usage.bytes -= size;
-        if let Some(object) = object.upgrade()
-            && object.reference_bit().stamp() == stamp
-        {
-            cache.objects.discard(&object, "evicted");
+    /// Returns the last kind that the backup of an object with the rank `loss` may displace.
+    ///
+    /// A copy must not cost a value. Nor may it displace a backup of its own rank, which would be due again at once.
+    fn dearest_for(loss: Loss) -> Self {
+        match loss {
+            Loss::Refetchable => Self::ParkedCopy,
+            Loss::Pinned => Self::BackupOfCopy,
+            _ => Self::ParkedValue,
         }
-        true
+    }
+}
+
+/// An object as it was when it was listed.
+struct Listed {
+    object: Weak<Object>,
+    stamp: u64,
+    size: u64,
+}
+
+/// The victims of each kind, least recently used last, and their total.
+struct Victims(BTreeMap<Victim, (Vec<Listed>, StoreUsage)>);
+
+impl Victims {
+    fn of(cache: &Parking) -> Self {
+        let mut kinds: BTreeMap<_, (Vec<_>, StoreUsage)> = BTreeMap::new();
+        cache.objects.catalog().for_each(|object| {
+            if let Some(kind) = Victim::of(cache, &object) {
+                let (objects, usage) = kinds.entry(kind).or_default();
+                usage.objects += 1;
+                usage.bytes += object.size();
+                objects.push(Listed {
+                    object: Arc::downgrade(&object),
+                    stamp: object.reference_bit().stamp(),
+                    size: object.size(),
+                });
+            }
+        });
+        for (objects, _) in kinds.values_mut() {
+            objects.sort_by_key(|listed| Reverse(listed.stamp));
+        }
+        Self(kinds)
+    }
+
+    /// Returns the total of the kinds up to `dearest`.
+    fn usage(&self, dearest: Victim) -> StoreUsage {
+        let usages = || self.0.range(..=dearest).map(|(_, (_, usage))| usage);
+        StoreUsage {
+            objects: usages().map(|usage| usage.objects).sum(),
+            bytes: usages().map(|usage| usage.bytes).sum(),
+        }
+    }
+
+    /// Removes the coldest victim of the cheapest kind up to `dearest`, unless it was used or has changed its kind since
+    /// it was listed. Returns `false` if there is none.
+    fn remove_next(&mut self, cache: &Parking, dearest: Victim) -> bool {
+        for (kind, (objects, usage)) in self.0.range_mut(..=dearest) {
+            let Some(listed) = objects.pop() else {
+                continue;
+            };
+            usage.objects -= 1;
+            usage.bytes -= listed.size;
+            if let Some(object) = listed.object.upgrade()
+                && object.reference_bit().stamp() == listed.stamp
+                && Victim::of(cache, &object) == Some(*kind)
+            {
+                if object.residence.is_parked() {
+                    cache.objects.discard(&object, "evicted");
+                } else {
+                    cache.shared.backup_records.withdraw_backup(&object);
+                }
+            }
+            return true;
+        }
+        false
     }
 }
 
@@ -147,12 +223,17 @@ pub(crate) async fn unblock_log(cache: Parking, log: Arc<Log>) {
 }
 
 /// Withdraws enough values to make space for the log's reserve, and returns how many. Values that
-/// are also on nodes come first, each group in LRU order.
+/// are also on nodes come first, and in each group the lower ranks, in LRU order. Parked values that are never evicted stay.
 fn free_reserve(cache: &Parking, log: &Log) -> usize {
     let mut stored = Vec::new();
     cache.objects.catalog().for_each(|it| {
-        if it.residence.is_backed_up() && log.is_settled(it.key()) {
-            let order = (it.residence.is_parked(), it.reference_bit().stamp());
+        let is_parked = it.residence.is_parked();
+        let loss = cache.shared.backup_records.loss_without_backup(&it);
+        if it.residence.is_backed_up()
+            && log.is_settled(it.key())
+            && !(is_parked && loss.is_irreplaceable())
+        {
+            let order = (is_parked, loss, it.reference_bit().stamp());
             stored.push((order, Arc::downgrade(&it)));
         }
     });

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use infinicache_objects::{Object, Retention};
+use infinicache_objects::{Loss, Object, Retention};
 use infinicache_store::StoreUsage;
 
 use crate::parking::{Parking, ParkingOptions};
@@ -18,9 +18,9 @@ pub struct ParkingSweep<'a> {
     retention: Arc<Retention>,
     /// True if the nodes are about to stop.
     is_pool_deleted: bool,
-    /// The objects that need a backup, each with the time by which that is overdue. The references are weak, so that
+    /// The objects that need a backup, each with its rank and the time by which that is overdue. The references are weak, so that
     /// eviction still frees memory.
-    due: Vec<(Duration, Weak<Object>)>,
+    due: Vec<((Loss, Duration), Weak<Object>)>,
     backed_up: StoreUsage,
     longest_lag: Duration,
 }
@@ -74,18 +74,19 @@ impl<'a> ParkingSweep<'a> {
             };
             self.longest_lag = self.longest_lag.max(lag);
             if object.residence.backup().is_none() {
-                self.due.push((lag, Arc::downgrade(object)));
+                let loss = records.loss_without_backup(object);
+                self.due.push(((loss, lag), Arc::downgrade(object)));
             }
         }
     }
 
-    /// Updates the metrics, and returns the objects that need a backup, most overdue first.
+    /// Updates the metrics, and returns the objects that need a backup: by rank, and then the most overdue first.
     pub fn finish(mut self) -> Vec<Weak<Object>> {
         let metrics = &self.cache.shared.metrics;
         metrics.backed_up.set(self.backed_up.objects);
         metrics.backed_up_bytes.set(self.backed_up.bytes);
         metrics.backup_lag.set(self.longest_lag.as_secs());
-        self.due.sort_by_key(|(lag, _)| Reverse(*lag));
+        self.due.sort_by_key(|(order, _)| Reverse(*order));
         self.due.into_iter().map(|(_, object)| object).collect()
     }
 }

@@ -10,6 +10,7 @@ use infinicache_store::{Backup, Index, batch::IndexEntry};
 use super::delete::Deletes;
 use crate::{
     capacity::{backup_requests::awaits_backup, open_writes::OpenWrites},
+    loss::Loss,
     metadata::Metadata,
     object::Object,
 };
@@ -32,6 +33,11 @@ impl BackupRecords {
     /// Returns whether `object` is only on nodes, although its policy backs it up sooner or later.
     pub fn awaits_backup(&self, object: &Object) -> bool {
         awaits_backup(&self.metadata, object)
+    }
+
+    /// Returns the rank that `object` has without a backup, which is what that backup is worth.
+    pub fn loss_without_backup(&self, object: &Object) -> Loss {
+        self.metadata.catalog.retention().base_loss(object)
     }
 
     /// Logs `backup` as that of `object`, if that is still current.
