@@ -4,6 +4,7 @@ import re
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+from botocore.exceptions import ClientError
 from mirrors.system import until
 
 from .case import Case
@@ -52,6 +53,14 @@ class Revalidation(Case):
         self.origin.put(KEYS[0], b"new")
         for self.origin.fault in "unlisted", "down":
             self.assertEqual(self.read_later(KEYS), [b"new"] + [b"old"] * 39)
+
+    def test_a_refusal_is_no_outage(self) -> None:
+        self.origin.fault = "revoked"
+        time.sleep(REVALIDATED)
+        with self.assertRaises(ClientError):
+            self.get(KEYS[0])
+        self.origin.fault = ""
+        self.assertEqual(self.get(KEYS[0]), b"old")
 
     def test_sparse_reads_use_a_clients_listing_and_cause_none(self) -> None:
         self.read_later(KEYS[:10])

@@ -5,7 +5,7 @@
 //! get the new version, whichever pages are cached. The age counts from the start of the request
 //! that confirmed the version, because a response may be delayed.
 //!
-//! A check does not use a fill, so it leaves the head alone, and readers are served if it fails.
+//! A check does not use a fill, so it leaves the head alone, and readers are served if the origin is down.
 
 use std::{
     slice,
@@ -158,7 +158,11 @@ fn join_check(cache: &ReadThrough, record: &Arc<OriginRecord>, freshness: Freshn
     let cache = cache.without_locks();
     let (record, running) = (record.clone(), check.clone());
     task::spawn(async move {
-        let result = is_current(&cache, &record).await;
+        let result = match is_current(&cache, &record).await {
+            // A refusal is no outage. S3 also answers 403 for a deleted object, unless the cache may list the bucket.
+            Err(PageError::Refused(_)) => Ok(false),
+            result => result,
+        };
         if let Ok(is_current) = result {
             let _ = running.is_current.set(is_current);
         }
