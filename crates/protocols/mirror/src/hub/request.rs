@@ -185,9 +185,9 @@ impl MetadataRequest for HubRequest {
         !matches!(self.route.operation, Operation::File | Operation::Blob)
     }
 
-    /// A proxy with a list of allowed paths often lacks this one, which downloads do not need.
+    /// A proxy with a list of allowed paths often lacks these, which downloads do not need.
     fn is_optional(&self) -> bool {
-        self.route.operation == Operation::Refs
+        matches!(self.route.operation, Operation::Refs | Operation::Commits)
     }
 
     fn branch(&self) -> Option<&str> {

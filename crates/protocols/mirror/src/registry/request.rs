@@ -294,6 +294,10 @@ impl MetadataRequest for RegistryRequest {
         matches!(self.resource, Resource::Manifest(_) | Resource::Blob(_))
     }
 
+    fn is_optional(&self) -> bool {
+        matches!(self.resource, Resource::Tags | Resource::Referrers(_))
+    }
+
     fn pinned(&self, version: &str) -> Option<Self> {
         Some(Self {
             resource: Resource::Manifest(Digest::parse(version)?),
