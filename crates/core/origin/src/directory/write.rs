@@ -249,7 +249,7 @@ impl Writer<'_> {
     }
 }
 
-/// Returns the directory above `name` that is a link to another place below `root`, relative to `root`.
+/// Returns the directory above `name` that is a link to another directory of the origin, relative to `root`.
 ///
 /// A listing shows such files twice. So whoever deletes all that is listed below `latest/` would delete the step that
 /// it links to.
@@ -258,8 +258,15 @@ fn link_within(root: &Path, name: &str) -> io::Result<Option<PathBuf>> {
     let directory = Path::new(name.rsplit_once('/').map_or("", |(parent, _)| parent));
     for above in directory.ancestors().filter(|it| *it != Path::new("")) {
         let path = root.join(above);
-        if path.is_symlink() && path.canonicalize()?.starts_with(root.canonicalize()?) {
-            return Ok(Some(above.into()));
+        if !path.is_symlink() {
+            continue;
+        }
+        let target = path.canonicalize()?;
+        // The directories above the link may be links themselves, to other volumes.
+        for parent in above.ancestors().skip(1) {
+            if target.starts_with(root.join(parent).canonicalize()?) {
+                return Ok(Some(above.into()));
+            }
         }
     }
     Ok(None)

@@ -78,7 +78,10 @@ async fn delete_does_not_reach_another_key_through_a_link() {
 
     let refused = origin.delete(b"run/latest/d/f", Always).await.unwrap_err();
     assert!(format!("{refused:?}").contains("run/latest"), "{refused:?}");
-    for key in ["run/file", "volume/f"] {
+    put(&origin, "volume/1/f", Always).await.unwrap();
+    symlink("1", volume.path().join("latest")).unwrap();
+    origin.delete(b"volume/latest/f", Always).await.unwrap_err();
+    for key in ["run/file", "volume/f", "volume/1/f"] {
         origin.delete(key.as_bytes(), Always).await.unwrap();
     }
     let listed = origin.list_objects(b"").await.unwrap().unwrap();
