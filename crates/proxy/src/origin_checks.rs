@@ -1,4 +1,5 @@
-//! Checks each origin when a term begins, so that a wrong one is reported before a client needs it.
+//! Checks each origin when a term begins, so that a wrong one is reported before a client needs it, and again
+//! after a denial, which may mean that the credentials have expired.
 //!
 //! No result stops the proxy: it may hold writes that wait for the origin to be repaired.
 
@@ -8,7 +9,7 @@ use futures_util::future::join_all;
 use infinicache_cache::{BackgroundTasks, Policies};
 use infinicache_host::{backoff::Backoff, clock};
 use infinicache_origin::{Origin, OriginError, OriginOptions};
-use tokio::sync::oneshot;
+use tokio::{sync::oneshot, time};
 use tracing::{info, warn};
 
 use crate::config::{Config, Predecessor};
@@ -18,6 +19,9 @@ const FIRST_START_WAIT: Duration = Duration::from_secs(1);
 
 /// The backoff between the checks of an origin that fails them.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
+
+/// How often a working origin is looked at for a denial. Without one, that sends no request.
+const WATCH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Starts the checks. It returns immediately if a previous leader may have left data.
 pub(crate) async fn start(tasks: &mut BackgroundTasks, config: &Config, policies: Arc<Policies>) {
@@ -51,28 +55,32 @@ struct OriginCheck {
 }
 
 impl OriginCheck {
-    /// Checks the origin until it works or its policy is removed. Drops `has_result` after the first time.
+    /// Checks the origin until its policy is removed. Drops `has_result` after the first time.
     async fn repeat(self, has_result: oneshot::Sender<()>) {
         let mut has_result = Some(has_result);
         let mut logged = None;
         let mut backoff = RETRY;
         loop {
-            let Err(error) = self.origin.check(&self.options).await else {
-                if logged.is_some() {
+            let checked = self.origin.check(&self.options).await;
+            if let Err(error) = checked {
+                if logged.as_ref() != Some(&error) {
+                    self.log(&error);
+                    logged = Some(error);
+                }
+                drop(has_result.take());
+                backoff.sleep().await;
+            } else {
+                drop(has_result.take());
+                if logged.take().is_some() {
                     info!(
                         event = "origin_check_passed",
                         keys = self.keys,
                         "the origin works now"
                     );
                 }
-                return;
-            };
-            if logged.as_ref() != Some(&error) {
-                self.log(&error);
-                logged = Some(error);
+                backoff.reset();
+                time::sleep(clock::until_tick(WATCH_INTERVAL)).await;
             }
-            drop(has_result.take());
-            backoff.sleep().await;
             if !self.is_configured() {
                 return;
             }

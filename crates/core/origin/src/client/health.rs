@@ -22,6 +22,16 @@ struct Operations {
     failure: Option<OriginError>,
     /// The error of the last check, which counts until an operation succeeds.
     check_failure: Option<OriginError>,
+    /// True if a check has passed, so that the credentials were allowed to list.
+    has_passed_check: bool,
+    /// True from a denial until a check shows that it concerned only one key, or an operation succeeds.
+    is_doubted: bool,
+}
+
+impl Operations {
+    fn depends_on_check(&self) -> bool {
+        !self.has_succeeded || self.is_doubted && self.has_passed_check
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -49,6 +59,8 @@ impl Health {
         operations.failure = match error {
             None => {
                 operations.has_succeeded = true;
+                operations.is_doubted = false;
+                operations.check_failure = None;
                 None
             }
             Some(OriginError::NotFound | OriginError::Changed | OriginError::Throttled(_)) => None,
@@ -56,6 +68,8 @@ impl Health {
             Some(OriginError::Denied(_) | OriginError::InvalidResponse(_))
                 if operations.has_succeeded =>
             {
+                // They may also mean that the credentials have expired, which the next check finds out.
+                operations.is_doubted = true;
                 None
             }
             Some(error) => Some(error.clone()),
@@ -64,17 +78,25 @@ impl Health {
 
     /// Records the result of [`Origin::check`](crate::Origin::check).
     pub(crate) fn record_check(&self, error: Option<&OriginError>) {
-        self.operations.lock().check_failure = error.cloned();
+        let mut operations = self.operations.lock();
+        operations.check_failure = error.cloned();
+        if error.is_none() {
+            operations.has_passed_check = true;
+            operations.is_doubted = false;
+        }
     }
 
-    pub(crate) fn has_succeeded(&self) -> bool {
-        self.operations.lock().has_succeeded
+    /// Returns whether only a check can tell if the origin works.
+    pub(crate) fn needs_check(&self) -> bool {
+        let operations = self.operations.lock();
+        let has_passed = operations.has_passed_check && !operations.is_doubted;
+        operations.depends_on_check() && !has_passed
     }
 
     /// See [`Origin::failure`](crate::Origin::failure).
     pub(crate) fn failure(&self) -> Option<OriginError> {
         let operations = self.operations.lock();
-        if operations.has_succeeded || operations.failure.is_some() {
+        if !operations.depends_on_check() || operations.failure.is_some() {
             return operations.failure.clone();
         }
         operations.check_failure.clone()
@@ -103,6 +125,23 @@ mod tests {
         health.record_operation(None);
         health.record_check(Some(&denied));
         assert_eq!(health.failure(), None);
+    }
+
+    #[test]
+    fn denial_after_a_success_is_a_failure_if_the_check_no_longer_passes() {
+        let denied = OriginError::Denied(hyper::StatusCode::FORBIDDEN);
+        let health = Health::default();
+        health.record_check(None);
+        health.record_operation(None);
+        for check_error in [None, Some(&denied)] {
+            assert!(!health.needs_check());
+            health.record_operation(Some(&denied));
+            assert!(health.needs_check() && health.failure().is_none());
+            health.record_check(check_error);
+            assert_eq!(health.failure().as_ref(), check_error);
+        }
+        health.record_operation(None);
+        assert!(!health.needs_check() && health.failure().is_none());
     }
 
     #[test]

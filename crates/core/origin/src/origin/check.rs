@@ -13,7 +13,7 @@ impl Origin {
     /// Lists one entry of a bucket or a hub's repository. An error is the origin's
     /// [failure](Self::failure) until a later check, read or listing succeeds.
     ///
-    /// It sends nothing after such a success, or to other kinds of origins: a directory is checked
+    /// After such a success it sends nothing, until the origin denies a request. Nor does it ask other kinds of origins: a directory is checked
     /// when it is opened, and a web server has no URL that must exist.
     ///
     /// # Errors
@@ -22,7 +22,7 @@ impl Origin {
     #[boxed]
     pub async fn check(&self, options: &OriginOptions) -> Result<(), OriginError> {
         let health = &self.client.health;
-        if health.has_succeeded() || !matches!(self.backend, Backend::Store(_) | Backend::Hub(_)) {
+        if !health.needs_check() || !matches!(self.backend, Backend::Store(_) | Backend::Hub(_)) {
             return Ok(());
         }
         // A client of its own, so that its failures do not shorten the retries of the first reads.
