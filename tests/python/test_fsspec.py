@@ -7,9 +7,11 @@ import itertools
 import pickle
 import random
 import uuid
+from pathlib import Path
 from typing import Any
 
 import fsspec
+import ports
 import pytest
 from fsspec.tests import abstract
 from harness import MIB
@@ -176,6 +178,17 @@ class TestFiles(Fixtures):
             assert found == fsspec.AbstractFileSystem.find(fs, path, maxdepth, withdirs, detail=True)
             for root in f"{path}/a", f"{path}/empty", f"{path}/absent", "absent":
                 assert fs.find(root, maxdepth, withdirs) == fsspec.AbstractFileSystem.find(fs, root, maxdepth, withdirs)
+
+
+def test_move_between_two_names_of_one_object_is_refused(tmp_path: Path) -> None:
+    (tmp_path / "team").mkdir()
+    buckets = [f"all=file://{tmp_path},write=through", f"team=file://{tmp_path}/team,write=through"]
+    with ports.start(buckets) as full:
+        fs = fsspec.filesystem("infinicache", client=full.cache.client())
+        fs.pipe_file("team/a", b"only copy")
+        with pytest.raises((OSError, ValueError), match="to itself"):
+            fs.mv("all/team/a", "team/a")
+    assert (tmp_path / "team/a").read_bytes() == b"only copy"
 
 
 def test_random_reads_through_the_block_cache(client: Client, path: str, monkeypatch: pytest.MonkeyPatch) -> None:

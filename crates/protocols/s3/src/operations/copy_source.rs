@@ -46,6 +46,15 @@ impl Source {
         })
     }
 
+    /// Returns whether `call` copies it onto itself. A move would then delete its only copy.
+    fn is_target_of(&self, call: &Call) -> bool {
+        let key = call.stored_key();
+        let target = call.services.buckets.origin(&key);
+        let origins = self.origin.as_ref().zip(target.as_ref());
+        self.stored_key == key
+            || origins.is_some_and(|(source, target)| source.is_same_object(target))
+    }
+
     /// Returns the name of `object`, which is a result of [`Self::find`].
     pub(crate) fn version_of(&self, object: &Object) -> ValueVersion {
         ValueVersion {
@@ -113,7 +122,7 @@ pub(crate) fn metadata_of_copy(call: &Call, source: &Source, object: &Object) ->
         .as_deref()
     {
         Some("REPLACE") => Metadata::of(&call.request.headers)?,
-        None | Some("COPY") if source.stored_key == call.stored_key() && !is_change => {
+        None | Some("COPY") if source.is_target_of(call) && !is_change => {
             let message = "Copying an object to itself requires x-amz-metadata-directive: REPLACE";
             return Err(S3Error::INVALID_REQUEST.because(message));
         }

@@ -16,6 +16,18 @@ pub(crate) struct OriginKey {
 }
 
 impl OriginKey {
+    /// Returns whether `other` names the same object. It may be in another bucket, whose origin overlaps this one.
+    pub(crate) fn is_same_object(&self, other: &Self) -> bool {
+        let place = |key: &Self| {
+            let config = key.origin.config();
+            let url = config
+                .template
+                .replace("{key}", &String::from_utf8_lossy(&key.name));
+            (config.settings.endpoint.clone(), url)
+        };
+        place(self) == place(other)
+    }
+
     /// Returns the name of `other`, if that has the same origin.
     pub(crate) fn name_of(&self, other: Option<&Self>) -> Option<Bytes> {
         let other = other.filter(|it| Arc::ptr_eq(&self.origin, &it.origin));
