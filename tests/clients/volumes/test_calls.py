@@ -15,6 +15,13 @@ from .kubelet import Refused, field
 
 
 class Calls(VolumeCase):
+    def test_a_refusal_by_the_kubelet_gets_a_new_socket(self):
+        self.start_host()
+        first = self.host.socket.stat().st_ctime_ns
+        self.host.call("pluginregistration.Registration/NotifyRegistrationStatus", field(2, "no API server"))
+        # A kubelet before 1.36 does not try the same socket again.
+        until(lambda: self.host.responds() and self.host.socket.stat().st_ctime_ns != first, "the socket is new")
+
     def test_registration_and_identity(self):
         self.start_host()
         call = self.host.call

@@ -5,7 +5,10 @@ use std::{convert::Infallible, fs, sync::Arc, time::Duration};
 use futures_util::stream;
 use http::{HeaderMap, Request, Response};
 use prost::Message;
-use tokio::{net::UnixListener, sync::watch};
+use tokio::{
+    net::UnixListener,
+    sync::{Notify, watch},
+};
 use tonic::{Code, Status, body::Body, server::Grpc, transport::Server};
 use tonic_prost::ProstCodec;
 use tower::service_fn;
@@ -31,6 +34,8 @@ pub(crate) struct Services {
     pub(crate) host: String,
     /// Whether the kubelet has accepted the plug-in.
     pub(crate) is_registered: watch::Sender<bool>,
+    /// Notified when it has refused the plug-in.
+    pub(crate) refused: Notify,
 }
 
 impl Services {
@@ -116,6 +121,7 @@ impl Services {
                 error = status.error,
                 "the kubelet has refused the plug-in"
             );
+            self.refused.notify_one();
         }
     }
 

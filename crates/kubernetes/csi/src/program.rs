@@ -1,15 +1,20 @@
 //! Starts the plug-in, and stops it. Mounts outlive it, and a fill that it abandons resumes at its last batch.
 
-use std::{fs, future::pending, sync::Arc, time::Duration};
+use std::{fs, future::pending, path::Path, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use axum::{Router, extract::State, routing::get};
 use http::StatusCode;
 use infinicache_daemon::{pages, units::format_size};
+use infinicache_host::backoff::Backoff;
 use infinicache_socket::Keepalive;
 use kube::{Client, Config};
 use rustix::fs::Mode;
-use tokio::{net::UnixListener, sync::watch, time};
+use tokio::{
+    net::UnixListener,
+    sync::{Notify, watch},
+    time,
+};
 use tracing::info;
 
 use crate::{
@@ -31,6 +36,9 @@ use crate::{
 /// space every 10 s.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 
+/// The backoff after the kubelet has refused the plug-in.
+const REGISTRATION_RETRY: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
+
 /// Serves the kubelet until `stopped` completes.
 ///
 /// # Errors
@@ -43,6 +51,7 @@ pub async fn run(options: PluginOptions, stopped: impl Future<Output = ()>) -> R
         driver: Arc::new(open_driver(&options)?),
         host: options.node_name,
         is_registered: watch::Sender::new(false),
+        refused: Notify::new(),
     });
 
     let admin = infinicache_socket::listen(options.admin_listen, Keepalive::INTERNAL).await;
@@ -66,9 +75,7 @@ pub async fn run(options: PluginOptions, stopped: impl Future<Output = ()>) -> R
     let socket = options
         .kubelet_dir
         .join(format!("plugins_registry/csi@{DRIVER}.sock"));
-    let listener = unless_missing(fs::remove_file(&socket))
-        .and_then(|()| UnixListener::bind(&socket))
-        .with_context(|| format!("cannot listen on {socket:?}: check --kubelet-dir"))?;
+    let listener = listen(&socket)?;
     let limit = format_size(services.driver.store.totals().limit);
     info!(
         event = "started",
@@ -77,10 +84,34 @@ pub async fn run(options: PluginOptions, stopped: impl Future<Output = ()>) -> R
         "plug-in started"
     );
     tokio::select! {
-        result = services.serve(listener) => result.context("cannot accept the kubelet's connections")?,
+        result = serve(services, &socket, listener) => result?,
         () = stopped => {}
     }
     fs::remove_file(&socket).with_context(|| format!("cannot remove {socket:?}"))
+}
+
+fn listen(socket: &Path) -> Result<UnixListener> {
+    unless_missing(fs::remove_file(socket))
+        .and_then(|()| UnixListener::bind(socket))
+        .with_context(|| format!("cannot listen on {socket:?}: check --kubelet-dir"))
+}
+
+/// Serves the kubelet, and replaces the socket whenever that has refused the plug-in. Before version 1.36, it tries each
+/// socket only once, and that attempt fails while the API server is down.
+async fn serve(services: Arc<Services>, socket: &Path, mut listener: UnixListener) -> Result<()> {
+    let mut backoff = REGISTRATION_RETRY;
+    loop {
+        let retry = async {
+            services.refused.notified().await;
+            backoff.sleep().await;
+        };
+        tokio::select! {
+            result = services.clone().serve(listener) => {
+                return result.context("cannot accept the kubelet's connections");
+            }
+            () = retry => listener = listen(socket)?,
+        }
+    }
 }
 
 fn open_driver(options: &PluginOptions) -> Result<Driver> {
