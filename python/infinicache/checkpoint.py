@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import errno
+import functools
 import inspect
 import io
 import math
@@ -385,21 +386,40 @@ def _batches(tensors: list[tuple[ReadItem, Stored]]) -> Iterator[list[tuple[Read
 def register(*, client: Client | None = None) -> None:
     """Makes PyTorch choose `Reader` and `Writer` in this process if it gets only a `checkpoint_id` with our scheme.
 
-    PyTorch has no hook for that, so this replaces its private `_storage_setup`. Raises RuntimeError if that differs.
+    PyTorch has no hook for that, so this replaces its private `_storage_setup`, and wraps the method that hands an
+    asynchronous save to another process. Raises RuntimeError if those differ.
     """
     original: Any = getattr(sys.modules.get("torch.distributed.checkpoint._storage_utils"), "_storage_setup", None)
     callers = [vars(state_dict_loader), vars(state_dict_saver)]
     is_known = original and list(inspect.signature(original).parameters) == ["storage", "checkpoint_id", "reader"]
+    # Before version 2.7, there is no such process.
+    executor: Any = getattr(state_dict_saver, "_ProcessBasedAsyncCheckpointExecutor", None)
+    execute_save: Any = getattr(executor, "execute_save", None)
+    if hasattr(state_dict_saver, "AsyncCheckpointerType"):
+        is_known = is_known and execute_save and "storage_writer" in inspect.signature(execute_save).parameters
     if not is_known or not all("_storage_setup" in caller for caller in callers):
         raise RuntimeError("register does not support this version of PyTorch: pass a Reader or a Writer")
 
-    def set_up(storage: Any, checkpoint_id: str | os.PathLike[str] | None, reader: bool = False) -> Any:
+    def choose(storage: Any, checkpoint_id: str | os.PathLike[str] | None, reader: bool = False) -> Any:
         if not storage and checkpoint_id and Writer.validate_checkpoint_id(checkpoint_id):
-            storage = (Reader if reader else Writer)(checkpoint_id, client=client)
-        return original(storage, checkpoint_id, reader)
+            return (Reader if reader else Writer)(checkpoint_id, client=client)
+        return storage
+
+    def set_up(storage: Any, checkpoint_id: str | os.PathLike[str] | None, reader: bool = False) -> Any:
+        return original(choose(storage, checkpoint_id, reader), checkpoint_id, reader)
 
     for caller in callers:
         caller["_storage_setup"] = set_up
+    if not executor:
+        return
+
+    # That process has not called `register`. It would use fsspec, which overwrites the previous checkpoint's files.
+    @functools.wraps(execute_save)
+    def execute_with_writer(*arguments: Any, **options: Any) -> Any:
+        options["storage_writer"] = choose(options.get("storage_writer"), options.get("checkpoint_id"))
+        return execute_save(*arguments, **options)
+
+    executor.execute_save = execute_with_writer
 
 
 class Run:

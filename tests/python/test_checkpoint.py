@@ -2,6 +2,10 @@
 
 import inspect
 import io
+import os
+import re
+import subprocess
+import sys
 import zipfile
 from typing import Any
 
@@ -10,7 +14,7 @@ import pytest
 import torch
 import torch.distributed as dist
 import torch.distributed.checkpoint as dcp
-from harness import Cache, Minio, recipe
+from harness import TIMEOUT, Cache, Minio, recipe
 from ranks import job, wait
 from samples import assert_same, assorted, mutations
 from torch.distributed._shard import sharded_tensor
@@ -229,11 +233,38 @@ def test_checkpoint_id_alone_requests_each_byte_once(path: str, monkeypatch: pyt
     assert 1 <= sum(lengths) / sum(tensor.nbytes for tensor in state.values()) < 1.15
 
 
+REGISTERED_SAVE = """
+import sys, torch, torch.distributed as dist, torch.distributed.checkpoint as dcp
+from torch.distributed.checkpoint.state_dict_saver import AsyncCheckpointerType
+from infinicache import checkpoint
+
+checkpoint.register()
+dist.init_process_group("gloo", store=dist.HashStore(), rank=0, world_size=1)
+state = {"weight": torch.ones(9)}
+dcp.async_save(state, checkpoint_id=sys.argv[1], async_checkpointer_type=AsyncCheckpointerType.PROCESS).result()
+"""
+
+
+def test_register_reaches_the_process_of_an_asynchronous_save(client: Client, path: str) -> None:
+    command = [sys.executable, "-c", REGISTERED_SAVE, f"infinicache://{path}"]
+    if not hasattr(dcp.state_dict_saver, "AsyncCheckpointerType"):
+        # This version saves in a thread of the same process.
+        command[2] = re.sub(r"from .* AsyncCheckpointerType|, async_checkpointer_type=[\w.]+", "", REGISTERED_SAVE)
+    subprocess.run(command, env=os.environ | {"MASTER_ADDR": "127.0.0.1"}, check=True, timeout=TIMEOUT)
+    # Unlike PyTorch's own names, those of `Writer` differ between saves.
+    assert not client.stat_many([f"{path}/__0_0.distcp"])[0]
+    state = {"weight": torch.zeros(9)}
+    dcp.load(state, storage_reader=Reader(path))
+    assert state["weight"].sum() == 9
+
+
 def test_register_takes_only_our_urls(
     client: Client, path: str, tmp_path: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for module in dcp.state_dict_loader, dcp.state_dict_saver:
         monkeypatch.setattr(module, "_storage_setup", vars(module)["_storage_setup"])
+    if executor := getattr(dcp.state_dict_saver, "_ProcessBasedAsyncCheckpointExecutor", None):
+        monkeypatch.setattr(executor, "execute_save", executor.execute_save)
     # PyTorch's own storage would use this key.
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "wrong")
     checkpoint.FileSystem.clear_instance_cache()
