@@ -234,6 +234,16 @@ impl NodeProcesses {
         actions
     }
 
+    /// Restarts the idle window after the activator was paused. No request could arrive meanwhile, so a node that holds
+    /// data would count as idle.
+    pub fn resume(&mut self, now: Instant) {
+        for process in &mut self.processes {
+            if let ProcessPhase::Serving { quiet_since, .. } = &mut process.phase {
+                *quiet_since = now;
+            }
+        }
+    }
+
     /// Moves one process to its next state if its timer has expired.
     fn advance(&mut self, now: Instant, index: usize, actions: &mut Vec<ProcessAction>) {
         let ProcessTimings {

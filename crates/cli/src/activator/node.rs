@@ -3,7 +3,7 @@
 //! One task owns the state machine, the waiting requests and the channels that signal each
 //! process. Everything else communicates with that task through its mailbox.
 
-use std::{collections::BTreeMap, env, future::Future, net::SocketAddr, sync::Arc};
+use std::{collections::BTreeMap, env, future::Future, net::SocketAddr, sync::Arc, time::Duration};
 
 use rustix::process::Signal;
 use tokio::{
@@ -25,6 +25,9 @@ const HOST: &str = "INFINICACHE_HOST";
 
 /// The maximum number of concurrent requests per node.
 const MAX_IN_FLIGHT: usize = 256;
+
+/// A timer that is later than this shows that the process was paused, as by Ctrl-Z.
+const MAX_TIMER_DELAY: Duration = Duration::from_millis(500);
 
 /// A handle to the task of one node.
 pub struct NodeHandle {
@@ -173,7 +176,13 @@ impl NodeTask {
             let due = self.processes.deadline().map(Instant::from_std);
             let actions = tokio::select! {
                 Some(message) = mail.recv() => self.handle_message(message),
-                () = sleep_until(due) => self.processes.tick(Instant::now().into_std()),
+                () = sleep_until(due) => {
+                    let now = Instant::now();
+                    if due.is_some_and(|due| now > due + MAX_TIMER_DELAY) {
+                        self.processes.resume(now.into_std());
+                    }
+                    self.processes.tick(now.into_std())
+                }
             };
             for action in actions {
                 self.act(action);

@@ -51,7 +51,7 @@ pub(super) async fn stop_cache(
     let mut is_clean = true;
     let stopping = async {
         if let Some(timeout) = timeout {
-            is_clean = back_up(proxies, timeout).await;
+            is_clean = back_up(proxies, timeout, flush).await;
         }
         stop_proxies(proxies).await;
     };
@@ -71,12 +71,28 @@ pub(super) async fn stop_cache(
 }
 
 /// Stops the followers and then the leader, which makes a final backup only if it is the last proxy.
-/// Returns `false` if the leader has failed.
-async fn back_up(proxies: &mut [ProxyProcess], timeout: Duration) -> bool {
+/// `flush_timeout` is set if there is a write-back bucket. Returns `false` if the leader has failed.
+async fn back_up(
+    proxies: &mut [ProxyProcess],
+    timeout: Duration,
+    flush_timeout: Option<Duration>,
+) -> bool {
     if proxies.iter_mut().all(|it| it.child().is_none()) {
         return true;
     }
-    let Ok(leader) = time::timeout(FAILOVER, find_leader(proxies)).await else {
+    let mut found = time::timeout(FAILOVER, find_leader(proxies)).await;
+    // Only a leader knows whether there are unflushed writes. A new one may be waiting for the backing store.
+    if found.is_err()
+        && let Some(flush_timeout) = flush_timeout
+    {
+        warn!(
+            event = "final_flush_awaits_leader",
+            seconds = flush_timeout.as_secs(),
+            "waiting for a leader to flush the write-back buckets; interrupt again to give up their writes"
+        );
+        found = time::timeout(flush_timeout, find_leader(proxies)).await;
+    }
+    let Ok(leader) = found else {
         warn_unknown_loss();
         return false;
     };

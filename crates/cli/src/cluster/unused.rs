@@ -194,8 +194,9 @@ mod tests {
 
     #[test]
     fn preload_needs_an_origin() {
-        let count =
-            |source| warnings_for(&format!("--bucket a=s3://o --bucket b --preload {source}")).len();
+        let count = |source| {
+            warnings_for(&format!("--bucket a=s3://o --bucket b --preload {source}")).len()
+        };
         assert_eq!(["a/m/", "s3://a/m/", "b/m/", "c/"].map(count), [0, 1, 1, 1]);
     }
 

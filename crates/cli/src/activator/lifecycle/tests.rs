@@ -90,6 +90,16 @@ fn unused_node_has_no_process_or_timer() {
 }
 
 #[test]
+fn pause_of_the_activator_is_no_idle_time() {
+    let mut fixture = Fixture::serving();
+    fixture.on(ProcessEvent::Ended(1));
+    fixture.now += IDLE * 2;
+    fixture.processes.resume(fixture.now);
+    assert_eq!(fixture.after(IDLE / 2), []);
+    assert_eq!(fixture.on(ProcessEvent::Request), [ProcessAction::Admit(1)]);
+}
+
+#[test]
 fn concurrent_requests_start_one_process() {
     let mut fixture = Fixture::new();
     assert_eq!(
