@@ -297,7 +297,12 @@ async fn await_view(cache: &Cache) -> Result<MembershipView, EmptyStart> {
 
 /// Ends this term before recovery has changed anything on the nodes. Never returns.
 async fn step_down<T>(cache: &Cache, why: StepDown) -> T {
-    error!(%why, "stepping down during recovery");
+    if why == StepDown::OtherLeader {
+        // Replicas that start together may all campaign. A proxy without peers exits with this error.
+        info!(%why, "stepping down during recovery");
+    } else {
+        error!(%why, "stepping down during recovery");
+    }
     cache.features.nodes.termination().end(why);
     future::pending().await
 }
