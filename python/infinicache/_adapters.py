@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import dataclasses
 import json
+import re
 from typing import Any
 
 from ._base import SCHEME
 from ._client import Client
 from ._directory import fetch_directory
 from ._group import Group
-from ._snapshot import ADAPTER_CONFIG, Snapshot, Snapshots
+from ._snapshot import ADAPTER_CONFIG, TOKENIZER_FILES, Snapshot, Snapshots
+
+# The configurations, the code, the weights and their indexes.
+_MODEL_FILE = re.compile(r"(generation_)?config\.json|.*\.(py|safetensors|bin|gguf|pt|pth|index(\.\w+)?\.json)")
 
 
 def with_base(snapshot: Snapshot, ranks: Group) -> Snapshot:
@@ -22,7 +26,11 @@ def with_base(snapshot: Snapshot, ranks: Group) -> Snapshot:
     if not str(name).startswith(SCHEME):
         return snapshot
     base = Snapshots(snapshot.client, name, ranks).take()
-    return dataclasses.replace(base, files=base.files | snapshot.files)
+    files = base.files
+    # An adapter's own tokenizer must not get parts of another, such as its chat template.
+    if TOKENIZER_FILES & snapshot.files.keys():
+        files = {name: file for name, file in files.items() if _MODEL_FILE.fullmatch(name)}
+    return dataclasses.replace(base, files=files | snapshot.files)
 
 
 def expose_resized_base(model: Any, client: Client) -> None:
@@ -34,7 +42,9 @@ def expose_resized_base(model: Any, client: Client) -> None:
         if not str(adapter.base_model_name_or_path).startswith(SCHEME):
             continue
         try:
-            folder = fetch_directory(adapter.base_model_name_or_path, include="config.json", client=client)
+            # The name may be that of a file of weights.
+            base = Snapshots(client, adapter.base_model_name_or_path, Group(None)).take()
+            folder = fetch_directory(base.manifest.url, include="config.json", client=client)
         except OSError:
             # The base may have been evicted, which must not stop a save. PEFT then warns.
             continue

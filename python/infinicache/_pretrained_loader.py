@@ -14,12 +14,10 @@ import torch
 import transformers
 
 from ._lazy_directory import LazyDirectory
-from ._snapshot import ADAPTER_CONFIG, Snapshot
+from ._snapshot import ADAPTER_CONFIG, TOKENIZER_FILES, Snapshot
 
 _CONFIG = "config.json"
-# Either of these shows that there is a tokenizer.
-_TOKENIZER_FILES = {"tokenizer.json", "tokenizer_config.json"}
-# Files with such names may be one.
+# Files with such names may be a tokenizer.
 _TOKENIZER_PREFIXES = "tokenizer", "vocab", "spiece", "sentencepiece", "tekken"
 # The weights that transformers finds by itself, with any variant.
 _USUAL_WEIGHTS = re.compile(r"(pytorch_|adapter_)?model(\.\w+)?\.(safetensors|bin)(\.index(\.\w+)?\.json)?")
@@ -127,7 +125,7 @@ class Load:
         has_files = any(name.startswith(_TOKENIZER_PREFIXES) for name in self._names)
         if not has_files and "gguf_file" not in self._location:
             return None
-        self._fetch(*_TOKENIZER_FILES, "chat_template.jinja")
+        self._fetch(*TOKENIZER_FILES, "chat_template.jinja")
         before = set(self._directory.fetched)
         location = {"subfolder": self._subfolder} if has_files else self._location
 
@@ -141,7 +139,7 @@ class Load:
         outcome = self._directory.run(load)
         # Without any file of its own, transformers fails or makes up an empty tokenizer.
         has_opened_more = self._directory.fetched != before or not self._directory.is_watched
-        if not (has_opened_more or self._names & _TOKENIZER_FILES):
+        if not (has_opened_more or self._names & TOKENIZER_FILES):
             return None
         if isinstance(outcome, Exception):
             raise self._explain(outcome)
@@ -210,6 +208,8 @@ class Load:
         """Replaces the temporary path, which an adapter would record as the name of its base."""
         commit = self._snapshot.commit
         source = commit.repository if commit else self._snapshot.manifest.url
+        if self._snapshot.named_file and not commit:
+            source += f"/{self._snapshot.named_file}"
         modules = list(model.modules()) if isinstance(model, torch.nn.Module) else [model]
         for part in *modules, *(vars(module).get("config") for module in modules), tokenizer:
             if getattr(part, "name_or_path", None) == self._directory.path:

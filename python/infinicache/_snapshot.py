@@ -19,6 +19,8 @@ from ._settings import is_hub_url
 from ._source import Entry, Manifest, Source, evicted, is_safe
 
 ADAPTER_CONFIG = "adapter_config.json"
+# Either of these shows that there is a tokenizer.
+TOKENIZER_FILES = {"tokenizer.json", "tokenizer_config.json"}
 
 
 class Snapshots:
@@ -42,7 +44,9 @@ class Snapshots:
         if manifest.is_from_fallback:
             source.use_fallback()
         snapshot = Snapshot(self._client, source, manifest, _usable(manifest))
-        return snapshot.with_weights(weights) if weights else snapshot
+        if not weights:
+            return snapshot
+        return dataclasses.replace(snapshot.with_weights(weights), named_file=weights)
 
     def _resolve(self) -> tuple[str, Manifest, str | None]:
         parent, _, last = self._name.rpartition("/")
@@ -75,6 +79,8 @@ class Snapshot:
     files: dict[str, Entry | None]
     # The file that is presented as the model's weights, although it has another name or is not the only candidate.
     weights: str | None = None
+    # The same, if the caller has named it, so that the directory alone may stand for another model.
+    named_file: str | None = None
 
     def with_weights(self, name: str) -> Snapshot:
         """Returns a view in which the file or index `name` is what a framework finds first."""

@@ -8,6 +8,7 @@ from typing import Any
 import peft
 import pytest
 import safetensors.torch as reference
+import tokenizers
 import torch
 import torch.distributed as dist
 import transformers
@@ -213,6 +214,29 @@ def test_adapter_of_a_base_in_a_bucket(path: str) -> None:
     (resized := from_pretrained(f"{path}/base")[0]).resize_token_embeddings(40)
     save_pretrained(f"{path}/resized", with_adapter(resized))
     assert load(f"{path}/resized")["base_model.model.model.embed_tokens.weight"].shape == (40, 8)
+
+
+def test_adapter_remembers_the_file_of_its_base(path: str, tmp_path: Path) -> None:
+    (model := tiny_model()).save_pretrained(tmp_path)
+    other = {name: tensor + 1 for name, tensor in model.state_dict().items()}
+    reference.save_file(other, tmp_path / "other.safetensors")
+    upload(tmp_path, f"{path}/base")
+    save_pretrained(f"{path}/tuned", with_adapter(from_pretrained(f"{path}/base/other.safetensors")[0]))
+    assert torch.equal(from_pretrained(f"{path}/tuned")[0].model.norm.weight, other["model.norm.weight"])
+    (resized := from_pretrained(f"{path}/base/other.safetensors")[0]).resize_token_embeddings(40)
+    save_pretrained(f"{path}/resized", with_adapter(resized))
+    assert load(f"{path}/resized")["base_model.model.model.embed_tokens.weight"].shape == (40, 8)
+
+
+def test_tokenizer_of_an_adapter_gets_no_template_from_the_base(path: str) -> None:
+    words = tokenizers.Tokenizer(tokenizers.models.WordLevel({"?": 0}, unk_token="?"))
+    plain = transformers.PreTrainedTokenizerFast(tokenizer_object=words)
+    chat = transformers.PreTrainedTokenizerFast(tokenizer_object=words, chat_template="template")
+    save_pretrained(f"{path}/base", tiny_model(), chat)
+    tuned = with_adapter(from_pretrained(f"{path}/base")[0])
+    for name, tokenizer, template in ("own", plain, None), ("none", None, "template"):
+        save_pretrained(f"{path}/{name}", tuned, tokenizer)
+        assert from_pretrained(f"{path}/{name}")[1].chat_template == template
 
 
 def test_save_without_a_tokenizer_keeps_the_stored_one(path: str) -> None:
