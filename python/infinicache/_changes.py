@@ -13,7 +13,7 @@ def apply(client: Client, changes: Iterable[Put | Delete]) -> None:
     """Completes each change before it starts the next."""
     for change in changes:
         if isinstance(change, Put):
-            client.put(change.path, change.contents)
+            client.put(change.path, change.contents, metadata=change.metadata)
         else:
             client.delete_many(change.paths, unordered=change.is_unordered)
 

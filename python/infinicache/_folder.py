@@ -17,16 +17,18 @@ import uuid
 from collections.abc import Callable, Collection, Iterable
 from pathlib import Path
 
-from ._background import Lookup
 from ._changes import apply, random_id
 from ._client import Client, run_batch, wait
 from ._group import Group
-from ._native import GUARD, MANIFEST, SPARE, FolderSave, Operation, recorded_files
-from ._source import Source
+from ._native import GUARD, MANIFEST, SPARE, EarlierSave, FolderSave, Operation, recorded_files
+from ._replacement import Replacement
+from ._source import Source, evicted
 from ._steps import Layout
 from ._types import WriteOptions
 
-LAYOUT = Layout(MANIFEST, lambda data: recorded_files(MANIFEST, data), SPARE)
+# Trainer writes this last, in its first rank.
+TRAINER_STATE = "trainer_state.json"
+LAYOUT = Layout(MANIFEST, lambda data: recorded_files(MANIFEST, data), SPARE, TRAINER_STATE, GUARD)
 # The files by which the library and the callback for `Trainer` recognize their local directories.
 RECORD = ".infinicache.json"
 OWNER = ".infinicache-path"
@@ -68,10 +70,13 @@ def upload(
     may_exist: bool = True,
     before_commit: Callable[[], None] = lambda: None,
     stored: Collection[str] = (),
+    variant: str | None = None,
+    keeps_files: bool = False,
 ) -> Stamps:
     """Stores each file that any rank has in `folder`, once, and returns those of this rank.
 
     Without `may_exist`, the directory has no complete save. If its save has the files `stored`, the others join that.
+    With `keeps_files`, the files of the last save become part of this one, other than the weights that it replaces.
     """
     # This is a barrier: other ranks of this host may still be writing.
     ranks.gather(None)
@@ -86,6 +91,18 @@ def upload(
     share = [name for name in share if name not in stored]
     last = set(filter(FolderSave.is_stored_last, share))
 
+    # Only the first rank has these.
+    replacement: Replacement
+    earlier: EarlierSave
+
+    def needs_spare() -> bool:
+        nonlocal replacement, earlier
+        # This must end before the first file is stored, because only the old index knows the old shards.
+        replacement = Replacement(client, directory, holders, keeps_files)
+        earlier = replacement.earlier(warns=may_exist)
+        # Without a manifest, a spare that an interrupted upload has left is the only complete save, and must stay.
+        return may_exist and not stored and earlier.may_have_manifest()
+
     def store(save: FolderSave, before_commit: Callable[[], None]) -> None:
         def put(names: Iterable[str]) -> None:
             def start(name: str) -> Operation[str]:
@@ -96,7 +113,7 @@ def upload(
 
         def commit() -> None:
             before_commit()
-            apply(client, save.commit(random_id()))
+            apply(client, save.commit(earlier, random_id()))
 
         if not stored:
             ranks.once(lambda: apply(client, save.begin()))
@@ -105,24 +122,18 @@ def upload(
         ranks.once(commit)
 
     save = FolderSave(directory, list(holders))
-    # Without a manifest, a spare that an interrupted upload has left is the only complete save, and must stay.
-    if may_exist and not stored and ranks.once(lambda: _may_have_manifest(client, directory)):
+    if ranks.once(needs_spare):
         store(save.spare(), lambda: None)
     store(save, before_commit)
     if may_exist and not stored:
         ranks.once(lambda: apply(client, save.spare().delete()))
+    ranks.once(lambda: replacement.check(variant))
     return stamps
 
 
-def _may_have_manifest(client: Client, directory: str) -> bool:
-    try:
-        return any(Lookup(lambda: client.stat_many([f"{directory}/{MANIFEST}"])).result())
-    except OSError:
-        # A write-back bucket cannot rule it out while its origin is down.
-        return True
-
-
-def download(client: Client, directory: str, names: Iterable[str], folder: Path, *, keeps_others: bool = False) -> None:
+def download(
+    client: Client, directory: str, names: Collection[str], folder: Path, *, keeps_others: bool = False
+) -> None:
     """Replaces `folder` with these files of one save. After a failure, it is unchanged.
 
     With `keeps_others`, the folder is a copy of that save, and its further files stay.
@@ -133,6 +144,9 @@ def download(client: Client, directory: str, names: Iterable[str], folder: Path,
         # The origin of a write-back bucket may have an older save.
         Source(client, directory, map(glob.escape, names), may_fall_back=False).fetch(str(new))
         (new / RECORD).unlink()
+        # A fetch takes a copy of a save as it is, but training needs all of it.
+        for name in sorted(set(names) - stamps_in(new).keys()):
+            raise evicted(directory, name)
         for name in stamps_in(folder).keys() - stamps_in(new).keys() if keeps_others else ():
             (new / name).parent.mkdir(parents=True, exist_ok=True)
             try:

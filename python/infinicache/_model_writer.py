@@ -10,13 +10,13 @@ from typing import Any
 
 import torch
 
-from ._background import Lookup
 from ._changes import apply, random_id
 from ._client import Client, run_batch
 from ._folder import names_in, start_put
 from ._given_tensors import Description, GivenTensors, first_names
 from ._group import Group
 from ._native import INDEX, SINGLE_FILE, EarlierSave, ModelSave, Operation, parse_step, recorded_files
+from ._replacement import Replacement
 from ._safetensors_header import DTYPES
 from ._steps import Layout, check_keep, rotation_for
 from ._types import WriteOptions
@@ -42,41 +42,61 @@ class _Commit:
     """All that follows the shards. Create it before them, so that its lookups run meanwhile."""
 
     def __init__(
-        self, client: Client, directory: str, files: Mapping[str, bytes], keep: int | None, keeps_files: bool
+        self,
+        client: Client,
+        directory: str,
+        shard_count: int,
+        files: Mapping[str, bytes],
+        keep: int | None,
+        keeps_files: bool,
     ) -> None:
         """With `keeps_files`, the other files of the last save become part of this one."""
         self._client = client
         self._directory = directory
         self._save = ModelSave(directory, random_id())
+        # The name of each shard, and the options with which any rank stores it.
+        self.shards = {
+            name: WriteOptions(metadata=self._save.metadata(name, None), unordered=True)
+            for name in self._save.shard_names(shard_count)
+        }
         self._files = {}
         for name, data in files.items():
             # A view refuses a number, of which `bytes` would make zeros.
             contents = data if isinstance(data, bytes) else bytes(memoryview(data))
-            path, metadata = self._save.add_file(name, contents)
-            self._files[path] = contents, WriteOptions(metadata=metadata)
-        self._earlier = Lookup(lambda: client._connection.earlier_save(directory, keeps_files or not files).wait())
+            self._files[self._save.add_file(name, contents)] = contents
+        self._replacement = Replacement(
+            client, directory, [INDEX, *self.shards, *self._files], keeps_files or not files
+        )
         self._rotation = rotation_for(client, directory, keep, _LAYOUT)
-
-    def shard_names(self, count: int) -> list[str]:
-        return self._save.shard_names(count)
 
     def run(self, weight_map: dict[str, str], metadata: dict[str, Any]) -> None:
         client = self._client
-        run_batch((client._put(path, data, options) for path, (data, options) in self._files.items()), Operation.wait)
-        try:
-            earlier = self._earlier.result()
-        except OSError as error:
-            warnings.warn(f"the shards of an earlier model in {self._directory} may remain: {error}", stacklevel=5)
-            earlier = EarlierSave.unknown()
+        earlier = self._replacement.earlier()
+
+        def put(name: str) -> Operation[str]:
+            options = WriteOptions(metadata=self._save.metadata(name, earlier))
+            return client._put(f"{self._directory}/{name}", self._files[name], options)
+
+        apply(client, self._save.begin_files(earlier))
+        run_batch(map(put, self._files), Operation.wait)
         apply(client, self._save.commit(earlier, weight_map, json.dumps(metadata)))
+        try:
+            # Replicas must not be sent to a step from which they would load other weights.
+            self._replacement.check()
+        except FileExistsError:
+            self._delete_replaced(earlier)
+            raise
         if self._rotation:
             self._rotation.publish()
-        try:
-            apply(client, self._save.delete_replaced(earlier))
-        except OSError as error:
-            warnings.warn(f"saved {self._directory}, but older files may remain: {error}", stacklevel=5)
+        self._delete_replaced(earlier)
         if self._rotation:
             self._rotation.rotate()
+
+    def _delete_replaced(self, earlier: EarlierSave) -> None:
+        try:
+            apply(self._client, self._save.delete_replaced(earlier))
+        except OSError as error:
+            warnings.warn(f"saved {self._directory}, but older files may remain: {error}", stacklevel=6)
 
 
 def write(
@@ -97,35 +117,35 @@ def write(
     # Only the first rank has one.
     commit: _Commit
 
-    def plan() -> dict[str, list[str]]:
+    def plan() -> dict[str, tuple[WriteOptions, list[str]]]:
         nonlocal commit
-        commit = _Commit(client, directory, files, keep, keeps_files)
         # Tied weights get only their first name.
         names = given.descriptions if stores_aliases else dict.fromkeys(first_names(tensors).values())
         contents = _plan({name: given.descriptions[name].size for name in names})
-        return dict(zip(commit.shard_names(len(contents)), contents, strict=True))
+        commit = _Commit(client, directory, len(contents), files, keep, keeps_files)
+        return {file: (commit.shards[file], names) for file, names in zip(commit.shards, contents, strict=True)}
 
     shards = group.once(plan)
 
     def uploads() -> Iterator[Operation[str]]:
-        for number, (file, names) in enumerate(shards.items()):
+        for number, (file, (options, names)) in enumerate(shards.items()):
             own = {}
             for name in names:
                 tensor = given.read(name, is_wanted=number % group.size == group.rank)
                 if tensor is not None:
                     own[name] = tensor
             if own:
-                yield client._put(f"{directory}/{file}", _serialize(own), WriteOptions(unordered=True))
+                yield client._put(f"{directory}/{file}", _serialize(own), options)
 
     run_batch(uploads(), Operation.wait, 2)
     # This is a barrier: no rank may have failed.
     group.gather(None)
-    weight_map = {name: file for file, names in shards.items() for name in names}
+    weight_map = {name: file for file, (_, names) in shards.items() for name in names}
     total_size = sum(given.descriptions[name].size for name in weight_map)
     group.once(lambda: commit.run(weight_map, {"total_size": total_size}))
 
 
-def write_folder(client: Client, directory: str, folder: Path, keep: int | None, keeps_files: bool) -> None:
+def write_folder(client: Client, directory: str, folder: Path, keep: int | None) -> None:
     """Saves a local directory that has `model.safetensors` or its index. Only the names of the shards change."""
     if (folder / INDEX).exists():
         index = json.loads((folder / INDEX).read_bytes())
@@ -137,10 +157,11 @@ def write_folder(client: Client, directory: str, folder: Path, keep: int | None,
         index = {"metadata": {"total_size": size}, "weight_map": dict.fromkeys(header, SINGLE_FILE)}
     shards = sorted(set(index["weight_map"].values()))
     files = {name: (folder / name).read_bytes() for name in names_in(folder) if name not in (INDEX, *shards)}
-    commit = _Commit(client, directory, files, keep, keeps_files)
-    renamed = dict(zip(shards, commit.shard_names(len(shards)), strict=True))
-    unordered = WriteOptions(unordered=True)
-    uploads = (start_put(client, folder / shard, f"{directory}/{renamed[shard]}", unordered) for shard in shards)
+    commit = _Commit(client, directory, len(shards), files, keep, keeps_files=True)
+    renamed = dict(zip(shards, commit.shards, strict=True))
+    uploads = (
+        start_put(client, folder / old, f"{directory}/{new}", commit.shards[new]) for old, new in renamed.items()
+    )
     run_batch(uploads, Operation.wait, 2)
     commit.run({name: renamed[shard] for name, shard in index["weight_map"].items()}, index["metadata"])
 

@@ -32,8 +32,6 @@ def save(
     model = getattr(model.save_pretrained, "__self__", model)
     _model_writer.check_directory(directory, keep)
     _adapters.expose_resized_base(model, client)
-    # As in a local directory, a save without a tokenizer leaves the one that is there.
-    keeps_files = tokenizer is None
     # transformers gathers only what it has sharded itself, with all ranks, and then writes in rank 0.
     gathers = getattr(getattr(model, "config", None), "distributed_config", None) is not None
     tensors = options.get("state_dict") or model.state_dict()
@@ -43,18 +41,16 @@ def save(
             stored = _sharded_tensors(model, tensors, options, ranks)
             _write(folder, model, tokenizer, {"state_dict": {}})
             files = {name: (folder / name).read_bytes() for name in _folder.names_in(folder)}
-            _model_writer.write(
-                client, directory, stored, files, keep, ranks, stores_aliases=True, keeps_files=keeps_files
-            )
+            _model_writer.write(client, directory, stored, files, keep, ranks, stores_aliases=True, keeps_files=True)
             return
         if gathers:
             model.save_pretrained(temporary, **options)
             if _folder.names_in(folder):
                 _write(folder, None, tokenizer, {})
-                _publish(client, directory, folder, keep, keeps_files)
+                _publish(client, directory, folder, keep, options.get("variant"))
         elif ranks.rank == 0:
             _write(folder, model, tokenizer, options)
-            _publish(client, directory, folder, keep, keeps_files)
+            _publish(client, directory, folder, keep, options.get("variant"))
 
 
 def _check(model: Any, options: dict[str, Any]) -> None:
@@ -92,16 +88,17 @@ def _saving_in_this_rank(model: Any) -> Iterator[None]:
         del vars(model)["should_save_on_this_rank"]
 
 
-def _publish(client: Client, directory: str, folder: Path, keep: int | None, keeps_files: bool) -> None:
+def _publish(client: Client, directory: str, folder: Path, keep: int | None, variant: str | None) -> None:
+    """Stores `folder`. As in a local directory, the files of earlier saves stay, other than their weights."""
     names = _folder.names_in(folder)
     if not names:
         raise OSError(f"{directory}: the model's save_pretrained has written no file")
     if {INDEX, SINGLE_FILE} & set(names):
-        _model_writer.write_folder(client, directory, folder, keep, keeps_files)
+        _model_writer.write_folder(client, directory, folder, keep)
         return
     # An adapter or a variant has no index that could switch to new names.
     rotation = rotation_for(client, directory, keep, _folder.LAYOUT)
-    _folder.upload(client, folder, directory, Group(None))
+    _folder.upload(client, folder, directory, Group(None), variant=variant, keeps_files=True)
     if rotation:
         rotation.publish()
         rotation.rotate()

@@ -33,12 +33,14 @@ class Layout:
     """A format of checkpoints: the file that is written last, and a function from it to the names of the others.
 
     The subdirectory `spare`, which ends with a slash, may have a whole checkpoint while the step's own has no commit
-    file.
+    file. Each checkpoint has the file `sign`, and `guard` from before that until after its deletion.
     """
 
     commit_file: str
     files: Callable[[bytes], set[str]]
     spare: str | None = None
+    sign: str | None = None
+    guard: str | None = None
 
 
 def _pytorch_files(metadata: bytes) -> set[str]:
@@ -95,11 +97,22 @@ class Steps:
                 stacklevel=4,
             )
             return recorded
+        problem = None
         for step in _descending(names):
             if self._is_complete(step):
+                if problem:
+                    # Release 0.3 writes no guard, so that step may just be an interrupted save.
+                    warnings.warn(f"{self.directory}: using step {step}, because {problem}", stacklevel=4)
                 return step
+            if not problem and self._is_plain_copy(step):
+                problem = (
+                    f"step {step} has no {self.layout.commit_file}, which a download leaves out: copy the run from "
+                    "bucket to bucket, or resume from a local copy of the step with a new path"
+                )
             if self._has(step, f"__0{METADATA}"):
                 raise OSError(f"step {step} was saved without collectives, so nothing shows that all ranks finished")
+        if problem:
+            raise OSError(problem)
         for name in names:
             if name and parse_step(name) is None and self._has(name, self.layout.commit_file):
                 raise OSError(f"the name of the checkpoint {name!r} is not a step such as 10")
@@ -107,6 +120,13 @@ class Steps:
 
     def _has(self, step: int | str, name: str) -> bool:
         return all(self.client.stat_many([f"{self.directory}/{step}/{name}"]))
+
+    def _is_plain_copy(self, step: int) -> bool:
+        """Returns whether a step has a checkpoint, but nothing that tells whether it is whole."""
+        layout = self.layout
+        if not layout.sign or not layout.guard or not self._has(step, layout.sign):
+            return False
+        return not self._has(step, layout.guard) and not self._has(step, layout.commit_file)
 
     def _commit(self, step: int) -> tuple[str, set[str]] | None:
         """Returns the directory of the step's commit file and the names in that file, if there is one."""

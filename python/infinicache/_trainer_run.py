@@ -14,8 +14,7 @@ from ._group import Group
 from ._native import parse_step
 from ._steps import Steps, StepSave
 
-# Trainer writes this last, in its first rank.
-_STATE = "trainer_state.json"
+_STATE = _folder.TRAINER_STATE
 # A save after SIGTERM has this until it is complete.
 _INCOMPLETE = "checkpoint-is-incomplete.txt"
 # The starts of the names that Trainer writes before its state. Callbacks may add other files afterwards.

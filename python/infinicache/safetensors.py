@@ -105,6 +105,9 @@ def save(
     save has any. All ranks of `group` must make the call, and share the work. DTensors and ShardedTensors require it,
     and are gathered one at a time.
 
+    It warns of other weights there that a loader may take, such as an adapter. It raises FileExistsError after storing
+    the model if `transformers_weights` in `config.json` leads a load to another file.
+
     It takes no snapshot, so do not change the tensors until it returns. `tensors` may be a mapping that loads or
     converts each tensor on access. Every rank accesses each one twice, and keeps none beyond its shard.
 

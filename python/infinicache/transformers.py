@@ -101,6 +101,8 @@ def save_pretrained(
 
     They write to a temporary directory, and `options` go to the model's. Only a model with `DTensor`s, as after
     `fully_shard`, is written directly by all ranks of `group`. See `safetensors.save` for `keep`.
+
+    Earlier weights of the same variant are deleted. As in a local directory, all other files stay.
     """
     with Group(group) as ranks:
         directory = agree(strip_scheme(path), None, ranks)

@@ -3,6 +3,7 @@
 import http.client
 import os
 import subprocess
+import tempfile
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
@@ -12,7 +13,10 @@ from typing import Any
 
 import mirrored
 from harness import BINARY, TIMEOUT
+from samples import contents
 from stepping import KILL, run_stepwise
+
+from infinicache._source import Source
 
 Files = dict[str, bytes]
 
@@ -37,9 +41,10 @@ def assert_one_version(found: Files, old: Files, new: Files) -> None:
 
 
 class Site:
-    """A mirror, a bucket `scratch` that evicts, and a bucket `kept` that does not."""
+    """A mirror, a bucket `scratch` that evicts, one named `kept` that does not, and `disk` with a directory origin."""
 
-    def __init__(self, mirror: mirrored.Mirror) -> None:
+    def __init__(self, mirror: mirrored.Mirror, origin: str) -> None:
+        self.origin = origin
         self.mirror = mirror
         self.hub = mirror.hub
         self.client = mirror.cache.client(mirror_url=mirror.url)
@@ -103,6 +108,19 @@ class Site:
         self.client.delete_many(f"{path}/{name}" for name in self.names(path) - files.keys())
         self.client.put_many({f"{path}/{name}": data for name, data in files.items()})
 
+    def fetch(self, path: str, *, from_fallback: bool = False) -> Files:
+        """Returns what a fetch gets, without waiting for a save that may still run."""
+        source = Source(
+            self.mirror.cache.client(fallback={"disk": self.origin}) if from_fallback else self.client, path
+        )
+        if from_fallback:
+            source.use_fallback()
+        files = source.resolve(whole=True).files
+        with tempfile.TemporaryDirectory() as folder:
+            write(Path(folder), {file["name"]: b"" for file in files})
+            source.fill(files, folder)
+            return contents(folder)
+
     def files(self, path: str) -> Files:
         return {name: self.client.get(f"{path}/{name}") for name in self.names(path)}
 
@@ -112,8 +130,8 @@ class Site:
 
 @contextmanager
 def start() -> Iterator[Site]:
-    with mirrored.start(
-        ",revalidate-after=0s", ["scratch", "kept,quota=64MiB,evict=never"], "--nodes 3 --data 2 --parity 1"
-    ) as mirror:
-        mirror.hub.page_size = 100
-        yield Site(mirror)
+    with tempfile.TemporaryDirectory() as folder:
+        buckets = ["scratch", "kept,quota=64MiB,evict=never", f"disk=file://{folder},write=through"]
+        with mirrored.start(",revalidate-after=0s", buckets, "--nodes 3 --data 2 --parity 1") as mirror:
+            mirror.hub.page_size = 100
+            yield Site(mirror, f"file://{folder}")

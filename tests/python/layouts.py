@@ -1,14 +1,18 @@
 """The files of a tiny model, under the names that frameworks and popular repositories give them."""
 
+import importlib
 import io
 import json
 import random
 from collections.abc import Iterator
 from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
 
+import api
 import safetensors.torch
 import torch
-from directories import Files
+from directories import Files, write
 from loaders import TENSORS
 
 VARIANTS = [None, "fp16"]
@@ -47,6 +51,22 @@ def shards_of(files: Files, index: str) -> set[str]:
     """Returns the files that `index` names, if it is an index among `files`."""
     is_index = index in files and index.endswith(".json")
     return set(json.loads(files[index])["weight_map"].values()) if is_index else set()
+
+
+def save_pretrained(path: str, files: Files, tokenizer: Files | None = None, **options: Any) -> None:
+    """Calls the package's function for a model and a tokenizer that write these files. It needs no transformers."""
+
+    class Writer(torch.nn.Module):
+        def __init__(self, files: Files) -> None:
+            super().__init__()
+            self.files = files
+
+        def save_pretrained(self, folder: str, **_: Any) -> None:
+            write(Path(folder), self.files)
+
+    api.modules()
+    package = importlib.import_module("infinicache.transformers")
+    package.save_pretrained(path, Writer(files), Writer(tokenizer) if tokenizer else None, **options)
 
 
 @dataclass(frozen=True)

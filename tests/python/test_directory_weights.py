@@ -7,12 +7,15 @@ from pathlib import Path
 
 import directories
 import pytest
+import torch
 from directories import Files, Site, write
+from harness import Killed, Mortal
 from layouts import SHARD_NAMES, Family
 from samples import contents
 from stepping import KILL
 
 from infinicache import fetch_directory
+from infinicache.safetensors import save
 
 INDEX = "model.safetensors.index.json"
 MODEL = Family()
@@ -159,8 +162,18 @@ def test_put_fails_if_it_cannot_delete_what_hides_it(site: Site, source: str, tm
         ("consolidated.safetensors", MODEL.files(2, 2), []),
         ("model-00001-of-00002.safetensors", MODEL.files(2), []),
         ("model-00001-of-00002.safetensors", Family(extension="bin").files(2), []),
+        ("model.safetensors", {"adapter_model.safetensors": b"", "adapter_config.json": b""}, []),
+        ("adapter_model.bin", MODEL.files(2) | {"adapter_config.json": b""}, []),
     ],
-    ids=["skipped file", "absent shard", "other stem", "evicted index", "evicted index of another format"],
+    ids=[
+        "skipped file",
+        "absent shard",
+        "other stem",
+        "evicted index",
+        "evicted index of another format",
+        "model",
+        "adapter",
+    ],
 )
 def test_put_names_the_weights_that_stay_in_its_way(
     site: Site, source: str, tmp_path: Path, kept: str, new: Files, flags: list[str]
@@ -168,6 +181,50 @@ def test_put_names_the_weights_that_stay_in_its_way(
     site.store(source, old := CONFIG | {kept: b"1"})
     assert f'instead of the uploaded weights: "{kept}"' in put(site, source, tmp_path, new, *flags)
     assert site.files(source) == old | new
+
+
+def test_put_names_a_configuration_that_leads_to_other_weights(site: Site, source: str, tmp_path: Path) -> None:
+    site.store(source, {"config.json": b'{"transformers_weights": "tuned.safetensors"}', "tuned.safetensors": b""})
+    assert 'instead of the uploaded weights: "config.json"' in put(site, source, tmp_path, MODEL.files(2))
+    assert not put(site, source, tmp_path, {"config.json": b"{}"}, "--quiet")
+
+
+def test_put_warns_whenever_it_skips_weights(site: Site, source: str, tmp_path: Path) -> None:
+    site.store(source, CONFIG)
+    assert not put(site, source, tmp_path, CONFIG | MODEL.files(1, 2), "--nx", "--quiet")
+    assert "may be another version" in put(site, source, tmp_path, MODEL.files(2, 2), "--nx", "--quiet")
+
+
+def test_put_skips_an_index_whose_shards_a_single_file_has_replaced(site: Site, source: str, tmp_path: Path) -> None:
+    site.store(source, old := MODEL.files(1, 2))
+    assert f'skipping "{INDEX}"' in put(site, source, tmp_path, MODEL.files(2) | {INDEX: old[INDEX]})
+    assert site.files(source) == MODEL.files(2)
+
+
+def test_put_keeps_an_index_whose_shards_get_has_left_out(site: Site, source: str, tmp_path: Path) -> None:
+    site.store(source, both := MODEL.files(1) | MODEL.files(1, 2))
+    site.check(*get(source, tmp_path, "--exclude=*-of-*"))
+    put(site, source, tmp_path, {})
+    assert site.files(source) == both
+
+
+def test_save_to_a_directory_origin_needs_no_marks(site: Site, path: str) -> None:
+    path = path.replace("scratch", "disk")
+    tensors = {"a": torch.ones(1)}
+    site.store(path, CONFIG | MODEL.files(1))
+    # Each kill comes just before the index: over uploaded weights, and then over a save.
+    for allowed, message in (3, "interrupted"), (2, "another save"):
+        with pytest.raises(Killed):
+            save(path, tensors, files={"config.json": b"killed"}, client=Mortal(allowed, site.mirror.cache.url))
+        for from_fallback in False, True:
+            with pytest.raises(OSError, match=message):
+                site.fetch(path, from_fallback=from_fallback)
+        save(path, tensors, files=CONFIG | {"old.txt": b"", "edited.txt": b""}, client=site.client)
+    # The shards of the killed saves are still there, but are older than the index.
+    site.client.put(f"{path}/edited.txt", b"mine")
+    assert site.fetch(path)["edited.txt"] == b"mine"
+    save(path, tensors, files=CONFIG, client=site.client)
+    assert {name for name in site.names(path) if name.endswith(".txt")} == {"edited.txt"}
 
 
 def test_single_file_is_no_rival_of_the_index_that_names_it(site: Site, source: str, tmp_path: Path) -> None:

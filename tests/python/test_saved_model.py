@@ -8,6 +8,7 @@ import pytest
 import safetensors.torch as reference
 import torch
 from harness import Killed, Mortal
+from layouts import Family, save_pretrained
 from samples import assert_same, assorted, contents
 
 from infinicache import Client, check, fetch_directory
@@ -90,12 +91,12 @@ def test_copied_and_uploaded_files_are_ordinary(client: Client, path: str) -> No
 
 
 def test_save_over_plain_weights_is_whole_or_fails(client: Client, path: str) -> None:
-    for allowed in range(7):
+    for allowed in range(9):
         client.put_many({f"{path}/{allowed}/{name}": b"old" for name in ("config.json", "model.safetensors")})
         with contextlib.suppress(Killed):
             save(f"{path}/{allowed}", WEIGHTS, files={"config.json": b"new"}, client=Mortal(allowed))
-        # This kill comes between the configuration and the index.
-        if allowed == 2:
+        # These kills come while the guard is there.
+        if allowed in (2, 3, 4):
             with pytest.raises(FileNotFoundError, match="interrupted"):
                 fetch_directory(f"{path}/{allowed}")
             continue
@@ -124,9 +125,9 @@ def test_file_names_may_start_with_a_dot_and_a_slash(client: Client, path: str) 
     assert not list(client.list(f"{path}/refused/"))
 
 
-def test_save_deletes_nothing_for_an_index_that_points_outside(client: Client, path: str) -> None:
+def test_save_deletes_nothing_outside_of_its_directory(client: Client, path: str) -> None:
     index = {"weight_map": {"a": "own.safetensors", "b": "../other.safetensors"}}
-    files = {f"{path}/{name}.safetensors": b"" for name in ("model/own", "model/../other", "other")}
+    files = {f"{path}/{name}.safetensors": b"" for name in ("model/../other", "other")}
     client.put_many(files | {f"{path}/model/model.safetensors.index.json": json.dumps(index).encode()})
     save(f"{path}/model", WEIGHTS)
     assert all(client.stat_many(files))
@@ -171,3 +172,69 @@ def test_check_finds_a_wrong_tensor(path: str, monkeypatch: pytest.MonkeyPatch, 
     with pytest.raises(SystemExit, match="^1$"):
         check._main()
     assert "1 differ, such as 'scalar'" in capsys.readouterr().out
+
+
+def test_save_spares_the_shards_of_another_index(client: Client, path: str) -> None:
+    old = Family().files(1, 2)
+    old["model.safetensors.index.fp16.json"] = old["model.safetensors.index.json"]
+    client.put_many({f"{path}/{name}": data for name, data in old.items()})
+    save(path, WEIGHTS)
+    assert load(path, variant="fp16")["a"].item() == 1
+
+
+@pytest.mark.parametrize("named", ["tuned.safetensors", "model.safetensors"])
+def test_save_fails_if_the_configuration_names_other_weights(client: Client, path: str, named: str) -> None:
+    config = json.dumps({"transformers_weights": named}).encode()
+    client.put_many({f"{path}/1/config.json": config, f"{path}/1/{named}": reference.save({"a": torch.zeros(2)})})
+    with pytest.raises(FileExistsError, match=f"{named}: remove transformers_weights"):
+        save(f"{path}/1", WEIGHTS, keep=1)
+    assert client.stat_many([f"{path}/.published"]) == [None]
+    client.put(f"{path}/1/config.json", b"{}")
+    assert_same(load(f"{path}/1"), WEIGHTS)
+
+
+@pytest.mark.parametrize("stem", ["adapter_model", "consolidated", "diffusion_pytorch_model"])
+def test_save_warns_of_another_model_that_stays(client: Client, path: str, stem: str) -> None:
+    client.put_many({f"{path}/{name}": b"{}" for name in (f"{stem}.safetensors", "adapter_config.json")})
+    with pytest.warns(UserWarning, match=f"{stem}.safetensors"):
+        save(path, WEIGHTS)
+    assert client.stat(f"{path}/{stem}.safetensors")
+
+
+@pytest.mark.parametrize("extension", ["safetensors", "bin"])
+def test_adapter_over_a_model_warns(client: Client, path: str, extension: str) -> None:
+    client.put(f"{path}/{Family(extension=extension).single}", b"")
+    with pytest.warns(UserWarning, match=f"model.{extension}' instead of the saved weights, or use both"):
+        save_pretrained(path, {"adapter_model.safetensors": b"", "adapter_config.json": b"{}"})
+
+
+def test_save_pretrained_keeps_what_a_local_directory_keeps(path: str) -> None:
+    save_pretrained(path, Family().files(1), {"tokenizer.json": b"1", "processor_config.json": b"1"})
+    save_pretrained(path, Family().files(2), {"tokenizer.json": b"2"})
+    assert config_files(path).items() >= {"tokenizer.json": b"2", "processor_config.json": b"1"}.items()
+
+
+def test_save_without_files_repairs_a_killed_one(path: str) -> None:
+    save(path, WEIGHTS, files={"tokenizer.json": b"1"})
+    with pytest.raises(OSError, match="killed"):
+        save(path, WEIGHTS, files={"tokenizer.json": b"2"}, client=KilledBeforeIndex())
+    save(path, WEIGHTS)
+    assert config_files(path)["tokenizer.json"] == b"2"
+
+
+def test_other_tool_copies_only_shards_over_a_save(client: Client, path: str) -> None:
+    save(path, WEIGHTS, files=(files := {"config.json": b"1", "tokenizer.json": b"1"}))
+    client.put_many({f"{path}/{name}": data for name, data in Family().files(2, 2).items()})
+    assert contents(fetch_directory(path)) == files | Family().files(2, 2)
+
+
+def test_save_of_a_release_still_notices_an_eviction(client: Client, path: str) -> None:
+    """Up to release 0.5, an index has no mark, and only the hashes in its metadata."""
+    save(path, WEIGHTS, files={"config.json": b"", "tokenizer.json": b""})
+    index = json.loads(client.get(name := f"{path}/model.safetensors.index.json"))
+    index["metadata"] = {"infinicache_files": index["metadata"]["infinicache_files"]}
+    client.put(name, json.dumps(index).encode())
+    assert "tokenizer.json" in config_files(path)
+    client.delete(f"{path}/tokenizer.json")
+    with pytest.raises(FileNotFoundError, match="tokenizer"):
+        config_files(path)

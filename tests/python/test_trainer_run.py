@@ -127,3 +127,26 @@ def test_manifest_that_a_fetch_ignores_is_no_checkpoint(client: Client, path: st
     client.put_many({f"{path}/1/{_folder.MANIFEST}": b'{"files": ["present"]}', f"{path}/1/present": b""})
     with pytest.raises(LatestUnknownError, match="cannot parse the metadata of step 1"):
         Steps(client, path, _folder.LAYOUT).latest()
+
+
+def test_run_without_its_manifests_does_not_start_over(client: Client, path: str, tmp_path: Path) -> None:
+    save(tmp_path, 2, "copied")
+    client.put_many({f"{path}/2/{name}": data for name, data in contents(tmp_path / "checkpoint-2").items()})
+    with pytest.raises(LatestUnknownError, match="step 2 has no .manifest.json"):
+        new_run(path, tmp_path / "new").start(ALONE)
+    _folder.upload(client, tmp_path / "checkpoint-2", f"{path}/1", ALONE)
+    with pytest.warns(UserWarning, match="using step 1, because step 2"):
+        assert Steps(client, path, _folder.LAYOUT).latest() == 1
+
+
+def test_only_the_original_of_a_manifest_requires_its_files(client: Client, path: str, tmp_path: Path) -> None:
+    save(tmp_path, 1, "first")
+    _folder.upload(client, tmp_path / "checkpoint-1", f"{path}/original", ALONE)
+    client.delete(f"{path}/original/optimizer.pt")
+    for file in client.list(f"{path}/original/"):
+        client.copy(file.path, file.path.replace("original", "copy"))
+    with pytest.raises(FileNotFoundError, match="optimizer.pt"):
+        fetch_directory(f"{path}/original")
+    assert "model.safetensors" in contents(fetch_directory(f"{path}/copy"))
+    with pytest.raises(FileNotFoundError, match="optimizer.pt"):
+        _folder.download(client, f"{path}/copy", ["model.safetensors", "optimizer.pt"], tmp_path / "resumed")

@@ -31,7 +31,7 @@
 // - `touched`: files whose time has changed; `successors`: weights with new names; `mixing`: refuses half an update;
 // - `workspace`: the lock and the hidden directory; `install`: changes the visible one; `tree`: reaches its files;
 // - `weights`: the names that loaders look for; `indexes`: the files of a model;
-// - `upload`: the way back; `replacement`: the weights that it deletes.
+// - `upload`: the way back; `replacement`: the weights that it, or a save, deletes.
 
 mod adoption;
 mod digest;

@@ -425,11 +425,19 @@ impl Connection {
         Source::new(py, &self.client(py)?, name, options)
     }
 
-    fn earlier_save(&self, py: Python<'_>, path: &str, keeps_files: bool) -> PyResult<Operation> {
+    fn earlier_save(
+        &self,
+        py: Python<'_>,
+        path: &str,
+        written: Vec<String>,
+        keeps_files: bool,
+    ) -> PyResult<Operation> {
         let client = self.client(py)?;
         let directory = path.to_owned();
         Operation::start(py, path, Exports::default(), async move {
-            let earlier = save_rules::EarlierSave::find(&client, &directory, keeps_files).await?;
+            let written = written.into_iter().collect();
+            let earlier =
+                save_rules::EarlierSave::find(&client, &directory, &written, keeps_files).await?;
             Ok(Output::EarlierSave(EarlierSave(earlier)))
         })
     }

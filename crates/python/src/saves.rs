@@ -10,6 +10,7 @@ use pyo3::{exceptions::PyValueError, prelude::*, types::PyString};
 struct Put {
     path: String,
     contents: Vec<u8>,
+    metadata: BTreeMap<String, String>,
 }
 
 /// Concurrent deletes.
@@ -27,7 +28,15 @@ enum Change {
 
 fn convert(changes: impl IntoIterator<Item = rules::Change>) -> Vec<Change> {
     let changes = changes.into_iter().map(|change| match change {
-        rules::Change::Put { path, contents } => Change::Put(Put { path, contents }),
+        rules::Change::Put {
+            path,
+            contents,
+            metadata,
+        } => Change::Put(Put {
+            path,
+            contents,
+            metadata,
+        }),
         rules::Change::Delete {
             paths,
             is_unordered,
@@ -39,15 +48,23 @@ fn convert(changes: impl IntoIterator<Item = rules::Change>) -> Vec<Change> {
     changes.collect()
 }
 
-/// The files that the save of a model replaces.
+/// The files that a save replaces.
 #[pyclass(frozen, module = "infinicache._native")]
 pub(crate) struct EarlierSave(pub(crate) rules::EarlierSave);
 
 #[pymethods]
 impl EarlierSave {
     #[staticmethod]
-    fn unknown() -> Self {
-        Self(rules::EarlierSave::unknown())
+    fn unknown(keeps_files: bool) -> Self {
+        Self(rules::EarlierSave::unknown(keeps_files))
+    }
+
+    fn rivals(&self) -> Vec<String> {
+        self.0.rivals().to_vec()
+    }
+
+    fn may_have_manifest(&self) -> bool {
+        self.0.may_have_manifest()
     }
 }
 
@@ -66,15 +83,18 @@ impl ModelSave {
         self.0.shard_names(count)
     }
 
-    fn add_file(
-        &mut self,
-        py: Python<'_>,
-        name: &str,
-        contents: &[u8],
-    ) -> PyResult<(String, BTreeMap<String, String>)> {
+    fn add_file(&mut self, py: Python<'_>, name: &str, contents: &[u8]) -> PyResult<String> {
         // It hashes the contents.
         let added = py.detach(|| self.0.add_file(name, contents));
         added.map_err(|error| PyValueError::new_err(error.to_string()))
+    }
+
+    fn metadata(&self, name: &str, earlier: Option<&EarlierSave>) -> BTreeMap<String, String> {
+        self.0.metadata(name, earlier.map(|earlier| &earlier.0))
+    }
+
+    fn begin_files(&self, earlier: &EarlierSave) -> Vec<Change> {
+        convert(self.0.begin_files(&earlier.0))
     }
 
     /// `metadata` is a JSON object.
@@ -90,7 +110,7 @@ impl ModelSave {
     }
 
     fn delete_replaced(&self, earlier: &EarlierSave) -> Vec<Change> {
-        convert([self.0.delete_replaced(&earlier.0)])
+        convert(self.0.delete_replaced(&earlier.0))
     }
 }
 
@@ -102,7 +122,10 @@ struct FolderSave(rules::FolderSave);
 impl FolderSave {
     #[new]
     fn new(directory: &str, names: Vec<String>) -> Self {
-        Self(rules::FolderSave::new(directory, names))
+        Self(rules::FolderSave::new(
+            directory,
+            BTreeSet::from_iter(names),
+        ))
     }
 
     fn spare(&self) -> Self {
@@ -122,8 +145,8 @@ impl FolderSave {
         convert(self.0.begin())
     }
 
-    fn commit(&self, random: u128) -> Vec<Change> {
-        convert([self.0.commit(random)])
+    fn commit(&self, earlier: &EarlierSave, random: u128) -> Vec<Change> {
+        convert(self.0.commit(&earlier.0, random))
     }
 
     fn delete(&self) -> Vec<Change> {

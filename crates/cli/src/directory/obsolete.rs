@@ -2,14 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::{Context, Error, Result};
+use anyhow::{Context, Error, Result, ensure};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use infinicache_client::directory::{UploadPlan, list_names};
 
 use super::batch::with_retries;
-use crate::{exit, key::Key, store::Store};
+use crate::{
+    exit,
+    key::Key,
+    store::{Store, UploadOptions},
+};
 
-/// The number of indexes that are read concurrently. The largest that count then take 800 MB.
+/// The number of files that are read concurrently. The largest that count then take 800 MB.
 const CONCURRENT_READS: usize = 8;
 
 /// The keys that are deleted after an upload.
@@ -29,21 +33,33 @@ pub struct Cleanup<'a> {
     store: Store<'a>,
     prefix: &'a Key,
     plan: UploadPlan,
+    /// The options of the upload, which an amended manifest gets too.
+    options: UploadOptions,
     /// The reason why an index that the upload overwrites could not be read.
     unread: Option<Error>,
 }
 
 impl<'a> Cleanup<'a> {
     /// Reads the indexes that the upload is about to overwrite, because only they know their shards.
-    pub async fn prepare(store: Store<'a>, prefix: &'a Key, mut plan: UploadPlan) -> Self {
+    pub async fn prepare(
+        store: Store<'a>,
+        prefix: &'a Key,
+        mut plan: UploadPlan,
+        options: UploadOptions,
+    ) -> Self {
         let names = plan.indexes();
         let add = |name: &str, bytes: &[u8]| plan.add_overwritten_index(name, bytes);
         // An upload needs no permission to read, and continues while an origin is down.
-        let unread = read_indexes(store, prefix, &names, add).await.err();
+        let unread = read_files(store, prefix, &names, add).await.err();
         Self {
             store,
             prefix,
             plan,
+            options: UploadOptions {
+                nx: false,
+                xx: false,
+                ..options
+            },
             unread,
         }
     }
@@ -102,14 +118,25 @@ impl<'a> Cleanup<'a> {
             store,
             prefix,
             plan,
+            options,
             ..
         } = self;
-        let indexes = plan.indexes_to_read(stored);
-        let add = |name: &str, bytes: &[u8]| plan.add_stored_index(name, bytes);
-        read_indexes(*store, prefix, &indexes, add).await?;
+        let files = plan.files_to_read(stored);
+        let add = |name: &str, bytes: &[u8]| plan.add_stored_file(name, bytes);
+        read_files(*store, prefix, &files, add).await?;
         let names = plan.obsolete(&prefix.to_text(), stored, deletion == Deletion::Absent);
         if names.is_empty() {
             return Ok(());
+        }
+        for (name, contents) in plan.amended_manifests(&names) {
+            let key = key_of(prefix, &name);
+            let send = async || {
+                let files = vec![(key.clone(), contents.clone().into())];
+                let outcomes = store.send_many(files, *options).await;
+                ensure!(outcomes == [Some(true)], "cannot update {key}");
+                Ok(())
+            };
+            with_retries(send).await?;
         }
         let keys = Vec::from_iter(names.iter().map(|name| key_of(prefix, name)));
         with_retries(async || store.delete_many(&keys).await).await?;
@@ -127,8 +154,8 @@ fn report_leftovers(error: &Error) {
     ));
 }
 
-/// Calls `add` with the name and the contents of each of the indexes that exists.
-async fn read_indexes(
+/// Calls `add` with the name and the contents of each of the files that exists.
+async fn read_files(
     store: Store<'_>,
     prefix: &Key,
     names: &[String],

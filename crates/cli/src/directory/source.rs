@@ -25,6 +25,13 @@ pub struct SourceFile {
     pub size: u64,
 }
 
+impl SourceFile {
+    /// Returns the name that the [plan](SourceTree::plan) has for it.
+    pub fn name(&self) -> String {
+        self.relative.to_string_lossy().into_owned()
+    }
+}
+
 /// The contents of a directory tree.
 #[derive(Debug, Default)]
 pub struct SourceTree {

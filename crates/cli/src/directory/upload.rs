@@ -1,10 +1,10 @@
 //! Stores each file of a directory under its own key.
 
-use std::{cell::Cell, mem, os::unix::ffi::OsStrExt, time::Instant};
+use std::{cell::RefCell, mem, os::unix::ffi::OsStrExt, time::Instant};
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use infinicache_client::directory::save_rules::Stage;
+use infinicache_client::directory::{UploadPlan, list_names, save_rules::Stage};
 use tokio::task;
 
 use super::{
@@ -60,14 +60,33 @@ impl DirectoryUpload<'_> {
             );
             exit::notice("the directory has no files to upload, or the patterns select none");
         }
-        let plan = &self.tree.plan;
-        let cleanup = Cleanup::prepare(store, self.prefix, plan.clone()).await;
+        let mut plan = self.tree.plan.clone();
+        let stale = plan.drop_stale_indexes(&self.prefix.to_text());
+        if !stale.is_empty() {
+            exit::notice(format_args!(
+                "skipping {}: a single file has replaced its shards",
+                list_names(&stale)
+            ));
+        }
+        let files = Vec::from_iter(
+            files
+                .iter()
+                .filter(|file| stale.binary_search(&file.name()).is_err()),
+        );
+        let may_replace = plan.may_replace();
+        let cleanup = Cleanup::prepare(store, self.prefix, plan, self.options).await;
         let size = files.iter().map(|file| file.size).sum();
         let progress = Progress::new(format!("put {}", self.prefix), Some(size), self.quiet);
-        let (started, skipped) = (Instant::now(), Cell::new(0));
+        let started = Instant::now();
+        let skipped = RefCell::new(Vec::new());
         let mut errors = &errors[..];
         for stage in Stage::ALL {
-            let files = Vec::from_iter(files.iter().filter(|file| stage_of(store, file) == stage));
+            let files = Vec::from_iter(
+                files
+                    .iter()
+                    .copied()
+                    .filter(|file| stage_of(store, file) == stage),
+            );
             if files.is_empty() && errors.is_empty() {
                 continue;
             }
@@ -78,7 +97,9 @@ impl DirectoryUpload<'_> {
             let alone = async |file: &SourceFile| {
                 let stored = with_retries(async || self.store(store, file, &progress).await).await;
                 let stored = stored.with_context(|| format!("cannot put {}", self.key(file)))?;
-                skipped.set(skipped.get() + usize::from(!stored));
+                if !stored {
+                    skipped.borrow_mut().push(file.name());
+                }
                 Ok(())
             };
             // Each object has its own condition for `--xx`, and later stages are flushed in order.
@@ -92,12 +113,8 @@ impl DirectoryUpload<'_> {
         }
         progress.set_files(files.len(), files.len());
 
-        let (skipped, UploadOptions { ttl, xx, .. }) = (skipped.get(), self.options);
-        if skipped > 0 && !self.quiet {
-            let flag = if xx { "--xx" } else { "--nx" };
-            let skipped = human::count(skipped, "file");
-            progress.notice(format_args!("skipped {skipped} because of {flag}"));
-        }
+        let UploadOptions { ttl, xx, .. } = self.options;
+        let skipped = self.report_skipped(skipped.into_inner(), &progress);
         // In a directory larger than the cache, later files evict earlier ones and no put fails.
         let never_stored = if xx { skipped } else { 0 };
         let evictable = if self.may_be_evicted { &files[..] } else { &[] };
@@ -118,11 +135,33 @@ impl DirectoryUpload<'_> {
         self.store_markers(store).await;
         match skipped {
             _ if self.deletes => cleanup.run(Deletion::Absent).await,
-            _ if !plan.may_replace() => Ok(()),
+            _ if !may_replace => Ok(()),
             0 => cleanup.run(Deletion::Replaced).await,
             // A skipped file may be a part of the model, which has then not been replaced.
             _ => cleanup.run(Deletion::Nothing).await,
         }
+    }
+
+    /// Reports the files `names` that `--nx` or `--xx` has skipped, and returns their number.
+    fn report_skipped(&self, mut names: Vec<String>, progress: &Progress) -> usize {
+        let count = names.len();
+        let flag = if self.options.xx { "--xx" } else { "--nx" };
+        if count > 0 && !self.quiet {
+            let skipped = human::count(count, "file");
+            progress.notice(format_args!("skipped {skipped} because of {flag}"));
+        }
+        // The versions of a model have the same sizes, and the ETag of a large object is no hash. So only reading all
+        // the skipped weights could show that they are the local ones.
+        names.retain(|name| UploadPlan::is_weights(name));
+        if !names.is_empty() {
+            names.sort();
+            progress.notice(format_args!(
+                "the stored model may be another version, or a mixture, because {flag} has skipped {}: \
+                 to replace it, upload without {flag}",
+                list_names(&names)
+            ));
+        }
+        count
     }
 
     /// Stores an empty value for each empty directory, as S3 tools do. Not every origin can have one.
@@ -158,12 +197,12 @@ impl DirectoryUpload<'_> {
         store: Store<'_>,
         mut files: Vec<&'f SourceFile>,
         progress: &Progress,
-        skipped: &Cell<usize>,
+        skipped: &RefCell<Vec<String>>,
     ) -> Vec<&'f SourceFile> {
         let UploadOptions { nx, xx, .. } = self.options;
         let skip = |file: &SourceFile| {
             progress.exclude(file.size);
-            skipped.set(skipped.get() + 1);
+            skipped.borrow_mut().push(file.name());
         };
         let mut failed = Vec::new();
         if nx || xx {

@@ -57,6 +57,11 @@ pub(super) fn matches(file: &File, size: u64, hash: &str) -> io::Result<bool> {
     Ok(hex(hasher.finish().as_ref()) == hash)
 }
 
+/// Returns the SHA-256 of `bytes` in hexadecimal digits.
+pub(super) fn sha256(bytes: &[u8]) -> String {
+    hex(digest(&SHA256, bytes).as_ref())
+}
+
 /// Returns the first 32 hexadecimal digits of the SHA-256 of `text`.
 pub(super) fn short_hash(text: &str) -> String {
     hex(&digest(&SHA256, text.as_bytes()).as_ref()[..16])

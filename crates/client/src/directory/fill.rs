@@ -7,6 +7,7 @@
 //! which also explains errors and turns to the fallback.
 
 use std::{
+    collections::BTreeMap,
     fs::File,
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
@@ -131,7 +132,7 @@ struct Transfer {
     /// `None` if one request reads the file.
     reader: Option<ObjectReader>,
     has_used_fallback: AtomicBool,
-    is_marked_as_saved: AtomicBool,
+    may_be_saved: AtomicBool,
     /// The sum of the checksums of the pieces that have arrived.
     checksum: AtomicU64,
 }
@@ -405,7 +406,7 @@ impl Transfer {
             writing: tokio::sync::Mutex::default(),
             reader,
             has_used_fallback: AtomicBool::new(false),
-            is_marked_as_saved: AtomicBool::new(false),
+            may_be_saved: AtomicBool::new(false),
             checksum: AtomicU64::new(0),
         });
 
@@ -488,18 +489,24 @@ impl Transfer {
             match result {
                 Ok(info) if info.size != entry.size => return Err(source.changed(entry)),
                 Ok(info) => {
-                    let saves = entry.other_saves.as_ref();
-                    let is_marked = saves.is_some_and(|it| it.has_written(&info.metadata));
-                    self.is_marked_as_saved.fetch_or(is_marked, Relaxed);
+                    self.record_writer(Some(&info.metadata));
                     return Ok(());
                 }
                 Err(error) => source.fall_back(source.about(entry, error))?,
             }
         }
         self.has_used_fallback.store(true, Relaxed);
+        self.record_writer(None);
         let range = offset..offset + buffer.len() as u64;
         buffer.copy_from_slice(&source.read_fallback(entry, range).await?);
         Ok(())
+    }
+
+    /// Records whether a save may have written the file, which must then have its recorded hash.
+    fn record_writer(&self, metadata: Option<&BTreeMap<String, String>>) {
+        let saves = self.entry.other_saves.as_ref();
+        let may_be_saved = saves.is_some_and(|saves| saves.may_have_written(metadata));
+        self.may_be_saved.fetch_or(may_be_saved, Relaxed);
     }
 
     /// Compares the file with its digest, unless the cache has vouched for that.
@@ -511,8 +518,9 @@ impl Transfer {
                 .as_ref()
                 .is_some_and(|it| !it.has_used_gateway());
         let (expected, kind, problem) = match &self.entry.digest {
-            Some(Digest::Saved(hash)) if self.is_marked_as_saved.load(Relaxed) => {
-                let problem = "belongs to another save than the weights";
+            Some(Digest::Saved(hash)) if self.may_be_saved.load(Relaxed) => {
+                let problem = "belongs to another save than the weights: save again, or delete the shards \
+                    of the interrupted save and replace this file";
                 (hash, ErrorKind::PreconditionFailed, problem)
             }
             Some(Digest::Sha256(hash) | Digest::GitBlob(hash)) if !is_from_nodes => {

@@ -44,7 +44,7 @@ pub fn check(text: &str) {
         let entry = FileEntry::new(name, name.to_owned(), 0, String::new());
         listing.files.insert(name.to_owned(), entry);
     }
-    if listing.keep_one_save(&commits).is_ok() {
+    if listing.keep_one_save(&commits).is_ok() && listing.follow_marks(&BTreeMap::new()).is_ok() {
         assert!(listing.files.iter().all(|(name, file)| *name == file.name));
         assert!(
             listing

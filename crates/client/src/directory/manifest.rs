@@ -1,6 +1,6 @@
 //! The files of one version of a source.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -50,18 +50,25 @@ pub struct FileEntry {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct OtherSaves {
     /// The IDs of the saves that have left shards, other than the one that the index names.
-    pub(super) ids: Vec<String>,
+    pub(super) ids: BTreeSet<String>,
     /// The place that a save would have marked the file with, if the index records its save's files.
     pub(super) place: Option<String>,
+    /// The IDs of the saves whose files a later save with a manifest has found there and left, as a person might.
+    pub(super) accepted: BTreeSet<String>,
+    /// True if one of `ids` has begun after the index was written, and so may have replaced the file.
+    pub(super) has_later: bool,
+    /// True if the directory is known to store marks.
+    pub(super) has_marks: bool,
 }
 
 impl OtherSaves {
-    /// Returns whether a save has written the file with this `metadata`.
-    pub(super) fn has_written(&self, metadata: &BTreeMap<String, String>) -> bool {
-        match Mark::of(metadata) {
-            None => false,
+    /// Returns whether a save may have written the file with this `metadata`. A fallback supplies none.
+    pub(super) fn may_have_written(&self, metadata: Option<&BTreeMap<String, String>>) -> bool {
+        match metadata.and_then(Mark::of) {
+            None => self.has_later && !(self.has_marks && metadata.is_some()),
+            Some(Mark::Placed { save, .. }) if self.accepted.contains(save) => false,
             Some(Mark::Placed { save, place }) => {
-                self.ids.iter().any(|id| id == save) || self.place.as_deref() == Some(place)
+                self.ids.contains(save) || self.place.as_deref() == Some(place)
             }
             Some(Mark::Bare) => self.place.is_some() && !self.ids.is_empty(),
         }

@@ -1,13 +1,13 @@
-//! Finds the stored weights that an uploaded model replaces. Does no I/O.
+//! Finds the stored weights that a written model replaces. Uploads and both kinds of saves share this rule. Does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     indexes::Indexes,
-    weights::{EntryPoint, Family, Role, is_below, is_index, may_have_tensors},
+    weights::{EntryPoint, Family, Role, is_below, is_index, join, may_have_tensors},
 };
 
-/// The indexes below the prefix of an upload.
+/// The indexes in the directory of an upload. A save counts as an upload here.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Replacement {
     /// Those that the upload has overwritten.
@@ -82,4 +82,45 @@ impl Replacement {
         replaced.retain(|name| is_index(name) || !self.after.owners_of(name).any(stays));
         replaced
     }
+
+    /// Returns the `stored` weights that a loader might take instead of the `uploaded` ones, or combine with them.
+    pub(super) fn rivals(
+        &self,
+        uploaded: &BTreeSet<String>,
+        stored: &BTreeSet<String>,
+    ) -> BTreeSet<String> {
+        let mut families = BTreeSet::new();
+        let mut rivals = BTreeSet::new();
+        for family in families_in(uploaded) {
+            families.extend(family.with_preferred());
+            families.extend(family.consolidated());
+            if stored.contains(&join(&family.directory, "adapter_config.json")) {
+                rivals.extend(family.combined().iter().flat_map(Family::entry_points));
+            }
+        }
+        rivals.extend(families.iter().flat_map(Family::rivals));
+        // Without an index, vLLM loads all the files of a format.
+        families.retain(|family| {
+            let names = family.entry_points();
+            !names
+                .iter()
+                .any(|name| is_index(name) && stored.contains(name))
+        });
+        let is_loose = |name: &&String| {
+            Family::suggested_by(name).is_some_and(|family| families.contains(&family))
+        };
+        rivals.extend(stored.iter().filter(is_loose).cloned());
+        let is_uploaded = |name: &String| {
+            let mut owners = self.after.owners_of(name);
+            uploaded.contains(name) || owners.any(|index| uploaded.contains(index))
+        };
+        rivals.retain(|name| stored.contains(name) && !is_uploaded(name));
+        rivals
+    }
+}
+
+/// Returns the family of each entry point among `names`.
+pub(super) fn families_in(names: &BTreeSet<String>) -> impl Iterator<Item = Family> {
+    let names = names.iter();
+    names.filter_map(|name| Some(EntryPoint::parse(name)?.family))
 }

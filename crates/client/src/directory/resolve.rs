@@ -14,7 +14,7 @@ use super::{
     name::{Repository, is_relative_path},
     options::{Event, Origin},
     record::is_reserved,
-    saves::{CommitFile, INDEX, Listing, MANIFEST, interrupted},
+    saves::{CommitFile, INDEX, Listing, MANIFEST},
     source::{Place, Source, is_outage, of_origin},
     tree::{normalize, parents, split},
     weights::may_be_weights,
@@ -206,19 +206,12 @@ impl Source {
         let commits: Vec<_> = try_all(reads).await?;
         listing.keep_one_save(&commits.into_iter().flatten().collect())?;
 
-        // An origin has no marks, and so counts as edited by a person.
-        if !self.is_on_fallback() {
-            let mut names = Vec::from_iter(listing.doubtful.keys().cloned());
-            names.retain(|name| !is_marker(name) && is_wanted(name));
-            for (name, info) in self.stat_all(prefix, names).await? {
-                if listing.doubtful[&name].has_written(&info.metadata) {
-                    if listing.is_plain_model && !name.contains('/') {
-                        return Err(interrupted());
-                    }
-                    listing.files.remove(&name);
-                }
-            }
-        }
+        // A fallback has no marks.
+        let mut names = listing.files_with_needed_marks(is_wanted);
+        names.retain(|name| !is_marker(name) && !self.is_on_fallback());
+        let marked = self.stat_all(prefix, names).await?.into_iter();
+        listing.follow_marks(&marked.map(|(name, info)| (name, info.metadata)).collect())?;
+
         let url = format!("infinicache://{}", prefix.trim_end_matches('/'));
         let files = listing.files.into_values().collect();
         Ok(Resolved {

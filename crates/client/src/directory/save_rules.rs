@@ -3,7 +3,7 @@
 //! A save is committed in one of two ways:
 //!
 //! - A **model** has shards with new names each time. Its index is written last, and records them and the hashes
-//!   of its other files. Those carry a mark.
+//!   of its other files. All carry a mark.
 //! - Any **other directory** keeps its names. It gets [`GUARD`] first, and [`MANIFEST`] last. While it is being
 //!   replaced, it has no manifest, and [`SPARE`] has a complete save.
 //!
@@ -14,8 +14,8 @@
 //
 // - `names`: the files with a meaning; `commit_file`: the index and the manifest; `mark`: who wrote a file;
 // - `change`: what a writer must do; `stage`: the order of its files;
-// - `model`: the commit of a model; `earlier`: what that replaces;
-// - `folder`: the commit of any other directory;
+// - `earlier`: what a save replaces;
+// - `model`: the commit of a model; `folder`: the commit of any other directory;
 // - `steps`: a directory with one save for each step.
 
 mod change;
@@ -29,7 +29,7 @@ mod stage;
 mod steps;
 
 pub use change::Change;
-pub(super) use commit_file::CommitFile;
+pub(super) use commit_file::{CommitFile, SaveMetadata, StoredManifest};
 pub use commit_file::{is_saved_index, recorded_files, replaces_single_file};
 pub use earlier::EarlierSave;
 pub use folder::FolderSave;

@@ -1,13 +1,21 @@
 //! Reduces a listing to one save of the Python package in each directory, by the [rules](super::save_rules) of a save.
 //! Does no I/O.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+};
 
 pub(super) use super::save_rules::{CommitFile, GUARD, INDEX, MANIFEST, SPARE};
 use super::{
     indexes::MAX_INDEX_BYTES,
     manifest::{Digest, FileEntry, OtherSaves},
-    save_rules::{SINGLE_FILE, mark::place_of, names::save_of},
+    replacement::families_in,
+    save_rules::{
+        SINGLE_FILE, SaveMetadata,
+        mark::{Mark, WeightsVersion, place_of},
+        names::save_of,
+    },
     weights::EntryPoint,
 };
 use crate::error::{Error, ErrorKind};
@@ -17,14 +25,62 @@ use crate::error::{Error, ErrorKind};
 pub(super) struct Listing {
     pub(super) files: BTreeMap<String, FileEntry>,
     pub(super) missing: BTreeSet<String>,
-    /// The files that a model's index does not record, and that are left out if another save has written them.
-    pub(super) doubtful: BTreeMap<String, OtherSaves>,
-    /// True if no index records the files of the source's own model, which therefore must not lose a file in that way.
-    pub(super) is_plain_model: bool,
+    /// What only the marks of files can decide.
+    pub(super) questions: Vec<Question>,
     /// True if a file that is not listed has been deleted, and not evicted.
     pub(super) is_exhaustive: bool,
     /// True if it has only the files that a save has recorded, because the bucket cannot be listed.
     pub(super) is_recalled: bool,
+}
+
+/// The user metadata of some files, by their names.
+type Marks = BTreeMap<String, BTreeMap<String, String>>;
+
+/// A decision that needs marks. A directory with one whole save has none, and so costs no lookup.
+pub(super) enum Question {
+    /// Are the `absent` files of a commit file lost? A copy or an upload may have left them out on purpose.
+    Lost {
+        absent: Vec<String>,
+        /// Names with their places. A mark on one shows that the save was written here.
+        originals: Vec<(String, String)>,
+    },
+    /// Does the directory store marks, as one of the `witnesses` would show? If not, a `recorded` file without a mark
+    /// may be of an interrupted save.
+    HasMarks {
+        recorded: Vec<String>,
+        witnesses: Vec<String>,
+    },
+    /// Has a save that does not count written any of these files, which no index records?
+    Leftovers(Vec<String>, Leftovers),
+}
+
+/// How to recognize the files of a save that is unfinished, or has been replaced with its files.
+pub(super) struct Leftovers {
+    directory: String,
+    /// The saves in question.
+    ids: BTreeSet<String>,
+    /// The directory's weights, if a later write of weights makes a save's files ordinary.
+    weights: Option<WeightsVersion>,
+    /// Whether a file counts that does not say which weights it was written over.
+    counts_undated: bool,
+    /// Whether a mark of release 0.4 counts.
+    counts_bare: bool,
+    /// True if the model may need the file that was overwritten, so that it must not just be left out.
+    is_fatal: bool,
+}
+
+impl Leftovers {
+    fn include(&self, name: &str, metadata: &BTreeMap<String, String>) -> bool {
+        match Mark::of(metadata) {
+            None => false,
+            Some(Mark::Bare) => self.counts_bare,
+            Some(Mark::Placed { save, .. }) => {
+                let weights = self.weights.as_ref();
+                let is_later = weights.and_then(|weights| weights.predates(name, metadata));
+                self.ids.contains(save) && is_later.unwrap_or(self.counts_undated)
+            }
+        }
+    }
 }
 
 /// Splits a name after its last slash.
@@ -38,7 +94,7 @@ fn is_shard(file: &str) -> bool {
 }
 
 /// Returns the error for a source whose own directory has no complete save.
-pub(super) fn interrupted() -> Error {
+fn interrupted() -> Error {
     let text = "the save of this directory is in progress, or was interrupted";
     Error::new(ErrorKind::NotFound, text)
 }
@@ -62,6 +118,7 @@ impl Listing {
     }
 
     /// Removes what belongs to unfinished or replaced saves. A subdirectory whose manifest is missing is left out.
+    /// [`Self::follow_marks`] must come next.
     ///
     /// # Errors
     ///
@@ -89,6 +146,82 @@ impl Listing {
         Ok(())
     }
 
+    /// Returns the files whose metadata [`Self::follow_marks`] needs.
+    pub(super) fn files_with_needed_marks(
+        &self,
+        is_wanted: impl Fn(&String) -> bool,
+    ) -> Vec<String> {
+        let mut names = BTreeSet::new();
+        for question in &self.questions {
+            match question {
+                Question::Lost { originals, .. } => {
+                    names.extend(originals.iter().map(|(name, _)| name))
+                }
+                Question::HasMarks { witnesses, .. } => names.extend(witnesses),
+                Question::Leftovers(files, _) => {
+                    names.extend(files.iter().filter(|name| is_wanted(name)))
+                }
+            }
+        }
+        names.into_iter().cloned().collect()
+    }
+
+    /// Makes the decisions that have waited for `marks`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an unfinished save may have overwritten a file of the source's own model.
+    pub(super) fn follow_marks(&mut self, marks: &Marks) -> Result<(), Error> {
+        for question in mem::take(&mut self.questions) {
+            match question {
+                Question::Lost { absent, originals } => {
+                    let is_original = |(name, place): &(String, String)| {
+                        marks
+                            .get(name)
+                            .is_some_and(|metadata| Mark::is_at(metadata, place))
+                    };
+                    if originals.iter().any(is_original) {
+                        self.missing.extend(absent);
+                    }
+                }
+                Question::HasMarks {
+                    recorded,
+                    witnesses,
+                } => {
+                    let has_marks = witnesses
+                        .iter()
+                        .any(|name| marks.get(name).and_then(Mark::of).is_some());
+                    for name in recorded {
+                        let file = self.files.get_mut(&name);
+                        if let Some(others) = file.and_then(|file| file.other_saves.as_mut()) {
+                            others.has_marks = has_marks;
+                        }
+                    }
+                }
+                Question::Leftovers(names, leftovers) => {
+                    for name in names {
+                        let relative = &name[leftovers.directory.len()..];
+                        // The index of a subdirectory has the last word on its files.
+                        let is_recorded = self
+                            .files
+                            .get(&name)
+                            .is_some_and(|file| file.digest.is_some());
+                        let is_leftover = marks
+                            .get(&name)
+                            .is_some_and(|it| leftovers.include(relative, it));
+                        if is_leftover && !is_recorded {
+                            if leftovers.is_fatal && !name.contains('/') {
+                                return Err(interrupted());
+                            }
+                            self.files.remove(&name);
+                        }
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
     fn follow_manifest(
         &mut self,
         directory: &str,
@@ -98,17 +231,33 @@ impl Listing {
         let mut spares = self.remove_below(&spare);
         let manifest_of = |directory: &str| commits.get(&format!("{directory}{MANIFEST}"));
         match (manifest_of(directory), manifest_of(&spare)) {
-            (Some(CommitFile::Manifest(names)), _) => self.require(directory, names),
-            (_, Some(CommitFile::Manifest(names))) => {
-                for name in names {
-                    let visible = format!("{directory}{name}");
-                    self.files.remove(&visible);
+            (Some(CommitFile::Manifest(manifest)), _) => {
+                let mut absent = self.pin(directory, &manifest.files);
+                // A model's save deletes this file even if it cannot look for a manifest.
+                if self.files.contains_key(&format!("{directory}{INDEX}")) {
+                    absent.retain(|name| name[directory.len()..] != *SINGLE_FILE);
+                }
+                // Up to release 0.5, a manifest has no mark that could tell it from a copy.
+                if manifest.follows.is_some() {
+                    self.ask_if_lost(directory, absent, [MANIFEST]);
+                } else {
+                    self.missing.extend(absent);
+                }
+            }
+            (_, Some(CommitFile::Manifest(manifest))) => {
+                // The interrupted save has yet to delete the other forms of its weights.
+                let rivals = families_in(&manifest.files).flat_map(|family| family.rivals());
+                for name in rivals.chain(manifest.files.iter().cloned()) {
+                    self.files.remove(&format!("{directory}{name}"));
+                }
+                for name in &manifest.files {
                     if let Some(mut file) = spares.remove(&format!("{spare}{name}")) {
-                        file.name.clone_from(&visible);
-                        self.files.insert(visible, file);
+                        file.name = format!("{directory}{name}");
+                        self.files.insert(file.name.clone(), file);
                     }
                 }
-                self.require(directory, names);
+                let absent = self.pin(directory, &manifest.files);
+                self.missing.extend(absent);
             }
             _ => return self.leave_out(directory),
         }
@@ -125,7 +274,12 @@ impl Listing {
     ) -> Result<(), Error> {
         let index = format!("{directory}{INDEX}");
         let weights = self.weights_in(directory);
-        let commit = commits.get(&index);
+        // A spare may have taken the place of the index.
+        let commit = commits.get(&index).filter(|_| {
+            self.files
+                .get(&index)
+                .is_some_and(|file| !file.path.ends_with(&format!("{SPARE}{INDEX}")))
+        });
         let is_indexed = |file: &String| match commit {
             Some(CommitFile::Index { shards, .. }) => shards.contains(file),
             _ => false,
@@ -140,78 +294,158 @@ impl Listing {
         {
             return Err(interrupted());
         }
-        let mut ids = Vec::new();
-        for orphan in weights.iter().filter(|file| !is_indexed(file)) {
-            if let Some(id) = save_of(orphan) {
-                self.files.remove(&format!("{directory}{orphan}"));
-                ids.push(id.to_owned());
+        let version = self.weights_version(directory);
+        // One shard of each save that the index does not name.
+        let mut orphans = BTreeMap::new();
+        for file in weights.iter().filter(|file| !is_indexed(file)) {
+            if let Some(id) = save_of(file) {
+                let name = format!("{directory}{file}");
+                self.files.remove(&name);
+                orphans.insert(id.to_owned(), name);
             }
         }
-        ids.dedup();
 
         let single = format!("{directory}{SINGLE_FILE}");
-        let save = match (commit, self.files.get(&single)) {
-            (
-                Some(
-                    commit @ CommitFile::Index {
-                        shards,
-                        hashes: Some(hashes),
-                        replaces,
-                    },
-                ),
-                file,
-            ) => {
-                match (replaces, file) {
-                    (_, None) => Some((shards, hashes)),
+        let saved = match commit {
+            Some(CommitFile::Index { shards, save }) if save.hashes.is_some() => {
+                match (&save.replaces, self.files.get(&single)) {
+                    (_, None) => Some((shards, save)),
                     // Another tool has added weights, which transformers prefers to the index.
                     (None, Some(_)) => None,
-                    (Some(_), Some(file)) if commit.replaces(&file.etag) => {
+                    (Some(etag), Some(file)) if *etag == file.etag => {
                         self.files.remove(&single);
-                        Some((shards, hashes))
+                        Some((shards, save))
                     }
                     (Some(_), Some(_)) => return self.leave_out(directory),
                 }
             }
             _ => None,
         };
-        let (shards, hashes) = save.unzip();
-        self.require(directory, shards.into_iter().flatten());
-        self.require(directory, hashes.into_iter().flat_map(BTreeMap::keys));
-
-        // Up to release 0.4, a save of weights alone does not record the files that it keeps.
-        let hashes = hashes.filter(|hashes| !hashes.is_empty());
-        self.is_plain_model |= directory.is_empty() && hashes.is_none();
-        for name in self.names_below(directory) {
-            let relative = &name[directory.len()..];
-            let file = self.files.get_mut(&name).expect("it has just been listed");
-            let others = OtherSaves {
-                ids: ids.clone(),
-                place: hashes.map(|_| place_of(&file.path, relative)),
-            };
-            if let Some(hash) = hashes.and_then(|hashes| hashes.get(relative)) {
-                file.digest = Some(Digest::Saved(hash.clone()));
-                file.other_saves = Some(others);
-            } else if shards.is_some_and(|shards| name == index || shards.contains(relative)) {
-                file.other_saves = Some(OtherSaves::default());
-            } else {
-                if others != OtherSaves::default() {
-                    self.doubtful.insert(name, others);
-                }
-                continue;
+        let accepted = match commits.get(&format!("{directory}{MANIFEST}")) {
+            Some(CommitFile::Manifest(manifest)) => manifest.follows.clone().unwrap_or_default(),
+            _ => BTreeSet::new(),
+        };
+        orphans.retain(|id, _| !accepted.contains(id));
+        let mut leftovers = Leftovers {
+            directory: directory.to_owned(),
+            ids: orphans.keys().cloned().collect(),
+            weights: Some(version),
+            counts_undated: true,
+            counts_bare: false,
+            is_fatal: directory.is_empty(),
+        };
+        if let Some((shards, save)) = saved {
+            let absent = self.pin(directory, shards);
+            self.missing.extend(absent);
+            self.pin(directory, [&INDEX.to_owned()]);
+            self.follow_hashes(directory, save, &orphans, &accepted);
+            if save.keeps_files == Some(true) {
+                // The files of the saves before this one stay, whether those have committed or not.
+                leftovers.ids.retain(|id| !save.is_after(id));
+                leftovers.counts_undated = save.follows.is_some();
+            } else if save
+                .hashes
+                .as_ref()
+                .is_some_and(|hashes| !hashes.is_empty())
+            {
+                // The index records all files that count. Up to release 0.4, one of weights alone records none.
+                leftovers.weights = None;
+                leftovers.counts_bare = true;
+                leftovers.is_fatal = false;
             }
-            self.doubtful.remove(&name);
+        }
+        if !leftovers.ids.is_empty() {
+            let mut names = self.names_below(directory);
+            names.retain(|name| !is_shard(name) && *name != index);
+            self.questions.push(Question::Leftovers(names, leftovers));
         }
         Ok(())
     }
 
-    /// Records that these files of a save must be present in their listed versions.
-    fn require<'a>(&mut self, directory: &str, names: impl IntoIterator<Item = &'a String>) {
+    /// Gives the files that a model's index records their hashes. `orphans` has a shard of each other save.
+    fn follow_hashes(
+        &mut self,
+        directory: &str,
+        save: &SaveMetadata,
+        orphans: &BTreeMap<String, String>,
+        accepted: &BTreeSet<String>,
+    ) {
+        let has_later = orphans.keys().any(|id| !save.is_after(id));
+        let mut recorded = Vec::new();
+        let mut absent = Vec::new();
+        for (relative, hash) in save.hashes.iter().flatten() {
+            let name = format!("{directory}{relative}");
+            let Some(file) = self.files.get_mut(&name) else {
+                absent.push(name);
+                continue;
+            };
+            file.digest = Some(Digest::Saved(hash.clone()));
+            file.other_saves = Some(OtherSaves {
+                ids: orphans.keys().cloned().collect(),
+                place: Some(place_of(&file.path, relative)),
+                accepted: accepted.clone(),
+                has_later,
+                has_marks: false,
+            });
+            recorded.push(name);
+        }
+        // Up to release 0.5, only the other files of a save have a mark.
+        let others = recorded.iter().map(|name| &name[directory.len()..]);
+        let originals = match save.keeps_files {
+            None => others.collect(),
+            Some(_) => vec![INDEX],
+        };
+        self.ask_if_lost(directory, absent, originals);
+        if has_later && !recorded.is_empty() {
+            let mut witnesses = recorded.clone();
+            witnesses.extend(orphans.values().cloned());
+            witnesses.push(format!("{directory}{INDEX}"));
+            self.questions.push(Question::HasMarks {
+                recorded,
+                witnesses,
+            });
+        }
+    }
+
+    /// Makes the `absent` files count as missing if a save has marked one of the `originals` in this very directory.
+    fn ask_if_lost<'a>(
+        &mut self,
+        directory: &str,
+        absent: Vec<String>,
+        originals: impl IntoIterator<Item = &'a str>,
+    ) {
+        if absent.is_empty() {
+            return;
+        }
+        let originals = originals.into_iter().filter_map(|relative| {
+            let file = self.files.get(&format!("{directory}{relative}"))?;
+            Some((file.name.clone(), place_of(&file.path, relative)))
+        });
+        let originals = originals.collect();
+        self.questions.push(Question::Lost { absent, originals });
+    }
+
+    /// Records that these files of a save must have their listed versions. Returns those that are absent.
+    fn pin<'a>(
+        &mut self,
+        directory: &str,
+        names: impl IntoIterator<Item = &'a String>,
+    ) -> Vec<String> {
+        let mut absent = Vec::new();
         for name in names.into_iter().map(|name| format!("{directory}{name}")) {
             match self.files.get_mut(&name) {
                 Some(file) => _ = file.other_saves.get_or_insert_default(),
-                None => _ = self.missing.insert(name),
+                None => absent.push(name),
             }
         }
+        absent
+    }
+
+    fn weights_version(&self, directory: &str) -> WeightsVersion {
+        let files = self.files.range(directory.to_owned()..);
+        WeightsVersion::of(files.map_while(|(name, file)| {
+            Some((name.strip_prefix(directory)?, file.size, &*file.etag))
+        }))
     }
 
     fn leave_out(&mut self, directory: &str) -> Result<(), Error> {

@@ -2,20 +2,33 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fs::File,
+    io::Read,
     path::{Path, PathBuf},
 };
 
+use serde::Deserialize;
+
 use super::{
-    indexes::MAX_INDEX_BYTES,
+    indexes::{Indexes, MAX_INDEX_BYTES, without_bom},
     options::DirectoryOptions,
     patterns::Patterns,
     plan,
     record::{RECORD, Record, WORKSPACE, Written, source_of},
-    replacement::{Models, Replacement},
+    replacement::{Models, Replacement, families_in},
+    save_rules::StoredManifest,
     saves::{GUARD, MANIFEST, SPARE},
     tree::{Found, Tree, normalize, parents, split},
-    weights::{EntryPoint, Family, is_index},
+    weights::{EntryPoint, Family, Role, is_index, join, may_be_weights},
 };
+
+const CONFIG: &str = "config.json";
+
+/// The setting with which a configuration overrides the names that transformers looks for.
+#[derive(Deserialize)]
+struct Configuration {
+    transformers_weights: String,
+}
 
 /// The names of one upload, each relative to its directory. That of a directory ends with a slash.
 #[derive(Clone, Debug, Default)]
@@ -29,6 +42,10 @@ pub struct UploadPlan {
     /// The records of the fetches that have written to the directory, to one below, or to one above.
     records: Vec<Record>,
     replacement: Replacement,
+    /// The stored configurations that stay, and name other weights than the uploaded ones.
+    diverting: BTreeSet<String>,
+    /// The stored manifests beside and above the uploaded models.
+    manifests: BTreeMap<String, StoredManifest>,
 }
 
 impl UploadPlan {
@@ -98,15 +115,45 @@ impl UploadPlan {
             .any(|record| !record.unfinished.is_empty())
     }
 
-    /// Returns whether the upload can make anything obsolete by itself: it has a model, or has been fetched.
-    pub fn may_replace(&self) -> bool {
-        self.families().next().is_some() || !self.records.is_empty()
+    /// Returns whether `name` can be weights, or their index.
+    pub fn is_weights(name: &str) -> bool {
+        may_be_weights(name)
     }
 
-    /// Returns the family of each uploaded entry point.
-    fn families(&self) -> impl Iterator<Item = Family> {
-        let names = self.names.iter();
-        names.filter_map(|name| Some(EntryPoint::parse(name)?.family))
+    /// Takes the stale indexes out of an upload to `BUCKET/PREFIX/`, and returns their names. It blocks.
+    ///
+    /// When transformers saves a single file over shards, it deletes those and leaves their index. In the bucket, that
+    /// index would keep the old shards in use.
+    pub fn drop_stale_indexes(&mut self, prefix: &str) -> Vec<String> {
+        let mut stale = BTreeSet::new();
+        for name in &self.names {
+            let single = EntryPoint::parse(name).filter(|entry| entry.role == Role::Single);
+            let Some(single) = single else { continue };
+            let mut indexes = single.family.rivals();
+            indexes.retain(|it| is_index(it) && self.names.contains(it) && self.lacks_shard(it));
+            // A source may have both forms, of which the patterns of a fetch have left out the shards.
+            if !indexes.is_empty() && !self.is_as_fetched(prefix, name) {
+                stale.extend(indexes);
+            }
+        }
+        self.names.retain(|name| !stale.contains(name));
+        Vec::from_iter(stale)
+    }
+
+    /// Returns whether the local `index` names a file that the disk lacks.
+    fn lacks_shard(&self, index: &str) -> bool {
+        let mut bytes = Vec::new();
+        let reading = File::open(self.root.join(index))
+            .and_then(|file| file.take(Self::INDEX_READ_BYTES).read_to_end(&mut bytes));
+        let mut indexes = Indexes::default();
+        indexes.add(index, &bytes);
+        let mut shards = indexes.shards_of(index).into_iter().flatten();
+        reading.is_ok() && shards.any(|shard| !self.root.join(shard).exists())
+    }
+
+    /// Returns whether the upload can make anything obsolete by itself: it has a model, or has been fetched.
+    pub fn may_replace(&self) -> bool {
+        families_in(&self.names).next().is_some() || !self.records.is_empty()
     }
 
     /// Returns the names of the uploaded indexes.
@@ -119,48 +166,68 @@ impl UploadPlan {
         self.replacement.before.add(name, bytes);
     }
 
-    /// Returns those of the names `stored` after the upload whose contents [`Self::obsolete`] needs.
-    pub fn indexes_to_read(&self, stored: &BTreeSet<String>) -> Vec<String> {
+    /// Returns those of the names `stored` after the upload whose contents the cleanup needs: indexes, manifests and
+    /// configurations.
+    pub fn files_to_read(&self, stored: &BTreeSet<String>) -> Vec<String> {
         let candidates = self.replacement.candidates(&self.names);
         let may_go =
             |name: &String| !self.names.contains(name) && candidates.contains(&normalize(name));
         // Any other index could name a file that would go.
         let needs_all = stored.iter().any(may_go);
-        let is_needed =
-            |name: &&String| is_index(name) && (needs_all || self.names.contains(*name));
+        let mut others = BTreeSet::new();
+        for Family { directory, .. } in families_in(&self.names) {
+            let config = join(&directory, CONFIG);
+            others.extend(parents(&config).map(|parent| join(parent, MANIFEST)));
+            if !self.names.contains(&config) {
+                others.insert(config);
+            }
+        }
+        let is_needed = |name: &&String| {
+            others.contains(*name) || is_index(name) && (needs_all || self.names.contains(*name))
+        };
         Vec::from_iter(stored.iter().filter(is_needed).cloned())
     }
 
-    /// Adds the contents of one of the [indexes to read](Self::indexes_to_read).
-    pub fn add_stored_index(&mut self, name: &str, bytes: &[u8]) {
-        self.replacement.after.add(&normalize(name), bytes);
+    /// Adds the contents of one of the [files to read](Self::files_to_read).
+    pub fn add_stored_file(&mut self, name: &str, bytes: &[u8]) {
+        match split(name) {
+            (directory, CONFIG) => {
+                let config = serde_json::from_slice::<Configuration>(without_bom(bytes));
+                let named = config.map(|it| normalize(&join(directory, &it.transformers_weights)));
+                if named.is_ok_and(|weights| !self.names.contains(&weights)) {
+                    self.diverting.insert(name.to_owned());
+                }
+            }
+            (_, MANIFEST) => {
+                let manifest = StoredManifest::parse(bytes);
+                self.manifests
+                    .extend(manifest.map(|manifest| (name.to_owned(), manifest)));
+            }
+            _ => self.replacement.after.add(&normalize(name), bytes),
+        }
     }
 
-    /// Returns the names among those that are `stored` which a loader might prefer to the uploaded weights.
+    /// Returns the names among those that are `stored` which might keep a loader from taking just the uploaded weights.
     pub fn rivals(&self, stored: &BTreeSet<String>) -> Vec<String> {
-        let mut families = BTreeSet::new();
-        for family in self.families() {
-            families.extend(family.with_preferred());
-            families.extend(family.consolidated());
-        }
-        let mut rivals = BTreeSet::from_iter(families.iter().flat_map(Family::rivals));
-        // Without an index, vLLM loads all the files of a format.
-        families.retain(|family| {
-            let names = family.entry_points();
-            !names
-                .iter()
-                .any(|name| is_index(name) && stored.contains(name))
-        });
-        let is_loose = |name: &&String| {
-            Family::suggested_by(name).is_some_and(|family| families.contains(&family))
-        };
-        rivals.extend(stored.iter().filter(is_loose).cloned());
-        let is_uploaded = |name: &String| {
-            let mut owners = self.replacement.after.owners_of(name);
-            self.names.contains(name) || owners.any(|index| self.names.contains(index))
-        };
-        rivals.retain(|name| stored.contains(name) && !is_uploaded(name));
+        let mut rivals = self.replacement.rivals(&self.names, stored);
+        rivals.extend(self.diverting.intersection(stored).cloned());
         Vec::from_iter(rivals)
+    }
+
+    /// Returns the name and the new contents of each manifest that stays, and names one of the `obsolete` files. Store
+    /// them before the deletion, or the directory would look damaged.
+    pub fn amended_manifests(&self, obsolete: &[String]) -> Vec<(String, Vec<u8>)> {
+        let obsolete = BTreeSet::from_iter(obsolete.iter().cloned());
+        let amended = self.manifests.iter().filter_map(|(name, manifest)| {
+            let directory = name.strip_suffix(MANIFEST)?;
+            let below = |names: &BTreeSet<String>| {
+                let relative = names.iter().filter_map(|it| it.strip_prefix(directory));
+                BTreeSet::from_iter(relative.map(str::to_owned))
+            };
+            let contents = manifest.amended(&below(&obsolete), &below(&self.names))?;
+            (!obsolete.contains(name)).then(|| (name.clone(), contents))
+        });
+        amended.collect()
     }
 
     /// Returns which of the names that are `stored` under `BUCKET/PREFIX/` go after the upload. It blocks.
@@ -198,13 +265,20 @@ impl UploadPlan {
         };
         let files = Vec::from_iter(files.into_iter().filter(goes));
 
-        // A fetch hides the marks of a save, so they stay unless they would hide or contradict what is uploaded.
+        // A fetch hides the marks of a save, so they stay unless they would hide or contradict what is uploaded. A
+        // manifest that only loses replaced weights is amended instead, so that a step stays in its run.
         let changed = BTreeSet::from_iter(files.iter().flat_map(|name| parents(name)));
         let is_void = |directory: &str| {
+            let name = join(directory, MANIFEST);
+            let mut files = self
+                .manifests
+                .get(&name)
+                .into_iter()
+                .flat_map(|it| &it.files);
             let is_complete =
-                stored.contains(format!("{directory}/{MANIFEST}").trim_start_matches('/'));
+                stored.contains(&name) && files.all(|file| stored.contains(&join(directory, file)));
             let has_model = models.keys().any(|family| family.directory == directory);
-            (deletes_all || has_model) && changed.contains(directory)
+            deletes_all && changed.contains(directory)
                 || !is_complete && (has_model || deletes_all && directories.contains(directory))
         };
         let marks = marks

@@ -9,6 +9,9 @@ const GGUF: &str = "gguf";
 /// The stem of the weights in Mistral's own format.
 const CONSOLIDATED: &str = "consolidated";
 
+/// The stem of the weights of a PEFT adapter.
+const ADAPTER: &str = "adapter_model";
+
 /// The stems of PyTorch's files, each with that of the safetensors which transformers, diffusers or PEFT takes first.
 const PREFERRED_STEMS: [(&str, &str); 3] = [
     ("pytorch_model", "model"),
@@ -166,13 +169,29 @@ impl Family {
         })
     }
 
+    /// Returns the adapters that transformers would apply to this model, or the models to which it would apply this
+    /// adapter instead of its own base.
+    pub(super) fn combined(&self) -> Vec<Self> {
+        let stems = match &*self.stem {
+            "model" | "pytorch_model" => [ADAPTER, ADAPTER],
+            ADAPTER => ["model", "pytorch_model"],
+            _ => return Vec::new(),
+        };
+        let forms = stems.into_iter().zip([SAFETENSORS, PICKLE]);
+        Vec::from_iter(forms.map(|(stem, extension)| Self {
+            stem: stem.to_owned(),
+            extension,
+            ..self.clone()
+        }))
+    }
+
     /// Returns whether `name` has this family's format.
     pub(super) fn has_format_of(&self, name: &str) -> bool {
         extension_of(name) == self.extension
     }
 }
 
-fn join(directory: &str, file: &str) -> String {
+pub(super) fn join(directory: &str, file: &str) -> String {
     match directory {
         "" => file.to_owned(),
         _ => format!("{directory}/{file}"),

@@ -1,5 +1,7 @@
 //! The writes and deletes of a save.
 
+use std::collections::BTreeMap;
+
 /// A change to a bucket. It must be complete before the next one starts.
 #[derive(Debug)]
 pub enum Change {
@@ -9,6 +11,8 @@ pub enum Change {
         path: String,
         /// All its bytes.
         contents: Vec<u8>,
+        /// Its user metadata.
+        metadata: BTreeMap<String, String>,
     },
     /// Deletes objects concurrently.
     Delete {

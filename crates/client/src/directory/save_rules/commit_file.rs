@@ -5,28 +5,80 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::names::{INDEX, without_dot};
-use crate::directory::indexes::{Index, without_bom};
+use crate::directory::{
+    indexes::{Index, without_bom},
+    weights::may_be_weights,
+};
 
 /// The entries that a save adds to the metadata of its index, beside those of other programs.
 #[derive(Default, Deserialize, Serialize)]
-pub(super) struct SaveMetadata {
-    /// The SHA-256 of each file beside the weights.
+pub(in crate::directory) struct SaveMetadata {
+    /// The SHA-256 of each file beside the weights. `None` unless the package wrote the index.
     #[serde(rename = "infinicache_files")]
-    pub(super) hashes: Option<BTreeMap<String, String>>,
+    pub(in crate::directory) hashes: Option<BTreeMap<String, String>>,
     /// The ETag of the single file that the save has yet to delete.
     #[serde(
         rename = "infinicache_replaces",
         skip_serializing_if = "Option::is_none"
     )]
-    pub(super) replaces: Option<String>,
+    pub(in crate::directory) replaces: Option<String>,
+    /// Whether the files of earlier saves stay a part of the directory. Releases up to 0.5 do not say.
+    #[serde(rename = "infinicache_keeps_files")]
+    pub(in crate::directory) keeps_files: Option<bool>,
+    /// The IDs of the saves whose shards were there before this one, if it could find out.
+    #[serde(
+        rename = "infinicache_follows",
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub(in crate::directory) follows: Option<BTreeSet<String>>,
+}
+
+impl SaveMetadata {
+    /// Returns whether the save `id` is known to have begun before this one.
+    pub(in crate::directory) fn is_after(&self, id: &str) -> bool {
+        self.follows.as_ref().is_some_and(|ids| ids.contains(id))
+    }
 }
 
 /// The stored form of a manifest.
-#[derive(Deserialize, Serialize)]
-pub(super) struct StoredManifest {
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(in crate::directory) struct StoredManifest {
     /// It is random, so that each save has another ETag.
     pub(super) id: String,
-    pub(super) files: Vec<String>,
+    pub(in crate::directory) files: BTreeSet<String>,
+    /// The IDs of the saves whose shards were there before this one. Releases up to 0.5 do not say.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in crate::directory) follows: Option<BTreeSet<String>>,
+}
+
+impl StoredManifest {
+    /// Parses a manifest. Returns `None` if it is only some file with that name.
+    pub(in crate::directory) fn parse(bytes: &[u8]) -> Option<Self> {
+        let manifest: Self = serde_json::from_slice(without_bom(bytes)).ok()?;
+        let random = u128::from_str_radix(&manifest.id, 16).ok()?;
+        (manifest.id == manifest_id(random)).then_some(manifest)
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("all keys are strings")
+    }
+
+    /// Returns the contents that the manifest needs before `deleted` go, or `None` if it names none of them. The
+    /// weights among the `written` files take their place.
+    pub(in crate::directory) fn amended(
+        &self,
+        deleted: &BTreeSet<String>,
+        written: &BTreeSet<String>,
+    ) -> Option<Vec<u8>> {
+        if self.files.is_disjoint(deleted) {
+            return None;
+        }
+        let mut files = &self.files - deleted;
+        files.extend(written.iter().filter(|name| may_be_weights(name)).cloned());
+        let mut amended = self.clone();
+        amended.files = files;
+        Some(amended.encode())
+    }
 }
 
 /// Returns the ID of a manifest: 32 lower-case hexadecimal digits.
@@ -38,50 +90,41 @@ pub(super) fn manifest_id(random: u128) -> String {
 pub(in crate::directory) enum CommitFile {
     Index {
         shards: BTreeSet<String>,
-        /// `None` unless the package wrote the index.
-        hashes: Option<BTreeMap<String, String>>,
-        /// The ETag of the single file that the save has yet to delete.
-        replaces: Option<String>,
+        save: SaveMetadata,
     },
-    Manifest(Vec<String>),
+    Manifest(StoredManifest),
 }
 
 impl CommitFile {
     /// Parses the file `name`. Returns `None` if it is only some file with such a name.
     pub(in crate::directory) fn parse(name: &str, bytes: &[u8]) -> Option<Self> {
         if name.rsplit('/').next() != Some(INDEX) {
-            let StoredManifest { id, files } = serde_json::from_slice(without_bom(bytes)).ok()?;
-            let is_own =
-                u128::from_str_radix(&id, 16).is_ok_and(|random| id == manifest_id(random));
-            return is_own.then_some(Self::Manifest(files));
+            return StoredManifest::parse(bytes).map(Self::Manifest);
         }
         let index = Index::<SaveMetadata>::parse(bytes)?;
-        let SaveMetadata { hashes, replaces } = index.metadata.unwrap_or_default();
+        let mut save = index.metadata.unwrap_or_default();
         let plain = |name: String| without_dot(&name).to_owned();
-        let hashes = hashes.map(|hashes| {
+        save.hashes = save.hashes.map(|hashes| {
             let entries = hashes.into_iter();
             entries.map(|(name, hash)| (plain(name), hash)).collect()
         });
-        Some(Self::Index {
-            shards: index.shards,
-            hashes,
-            replaces,
-        })
+        let shards = index.shards;
+        Some(Self::Index { shards, save })
     }
 
     /// Returns the names of the save's files, if they are all recorded.
     pub(in crate::directory) fn names(&self) -> Option<Vec<&String>> {
         match self {
-            Self::Index { shards, hashes, .. } => {
-                Some(shards.iter().chain(hashes.as_ref()?.keys()).collect())
+            Self::Index { shards, save } => {
+                Some(shards.iter().chain(save.hashes.as_ref()?.keys()).collect())
             }
-            Self::Manifest(names) => Some(names.iter().collect()),
+            Self::Manifest(manifest) => Some(manifest.files.iter().collect()),
         }
     }
 
     /// Returns whether the single file with this ETag has the weights that this save replaces.
-    pub(in crate::directory) fn replaces(&self, etag: &str) -> bool {
-        matches!(self, Self::Index { replaces: Some(replaced), .. } if replaced == etag)
+    fn replaces(&self, etag: &str) -> bool {
+        matches!(self, Self::Index { save, .. } if save.replaces.as_deref() == Some(etag))
     }
 }
 
@@ -89,13 +132,11 @@ impl CommitFile {
 /// invalid.
 pub fn recorded_files(name: &str, bytes: &[u8]) -> Option<BTreeSet<String>> {
     match CommitFile::parse(name, bytes)? {
-        CommitFile::Index {
-            mut shards, hashes, ..
-        } => {
-            shards.extend(hashes.unwrap_or_default().into_keys());
+        CommitFile::Index { mut shards, save } => {
+            shards.extend(save.hashes.unwrap_or_default().into_keys());
             Some(shards)
         }
-        CommitFile::Manifest(names) => Some(BTreeSet::from_iter(names)),
+        CommitFile::Manifest(manifest) => Some(manifest.files),
     }
 }
 

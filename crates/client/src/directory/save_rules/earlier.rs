@@ -1,45 +1,80 @@
-//! Looks up what the save of a model replaces.
+//! Looks up what a save replaces. The [rule](Replacement) for weights is that of an upload.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
+use futures_util::TryStreamExt;
 use infinicache_host::boxed;
 
 use super::{
-    commit_file::CommitFile,
-    mark::{Mark, place_of},
-    names::{GUARD, INDEX, MANIFEST, SINGLE_FILE, is_inside},
+    change::Change,
+    commit_file::{CommitFile, StoredManifest},
+    mark::{Mark, WeightsVersion, place_of},
+    names::{GUARD, INDEX, MANIFEST, SINGLE_FILE, SPARE, is_inside, save_of},
 };
 use crate::{
     buckets::{
         handle::{Bucket, BucketClient},
         object_info::ObjectInfo,
+        options::ListOptions,
     },
-    directory::indexes::MAX_INDEX_BYTES,
+    directory::{
+        digest::sha256,
+        indexes::MAX_INDEX_BYTES,
+        manifest::check_count,
+        replacement::{Models, Replacement, families_in},
+        weights::{EntryPoint, is_index, join},
+    },
     error::{Error, ErrorKind},
+    tasks::blocking,
 };
 
-/// The contents of a directory before a model is saved to it. All names are relative to the directory.
+/// The contents of a directory before a save to it. All names are relative to the directory.
 #[derive(Debug, Default)]
 pub struct EarlierSave {
-    /// The files to delete after the commit. The shards of a save in progress are in no index, and so not among them.
+    /// Whether the files of the earlier save become part of the new one.
+    pub(super) keeps_files: bool,
+    /// The files that go. The shards of a save in progress are in no index, and so not among them.
     pub(super) replaced: BTreeSet<String>,
-    /// The hashes of the files that become part of the new save.
+    /// The hashes of the files that become part of a model's new index.
     pub(super) kept: BTreeMap<String, String>,
-    /// The ETag of the single file, if there may be one.
+    /// The ETag of the single file, if there may be one that goes.
     pub(super) single_etag: Option<String>,
+    /// The IDs of the other saves that have shards there, unless the lookup has failed.
+    pub(super) saves: Option<BTreeSet<String>>,
+    pub(super) weights: Option<WeightsVersion>,
+    pub(super) folder: Folder,
+    /// True if the save overwrites a file of a model whose index has no hash of it.
+    pub(super) overwrites_unrecorded: bool,
+    rivals: Vec<String>,
+}
+
+/// What a [`FolderSave`](super::FolderSave) has left in a directory.
+#[derive(Debug, Default)]
+pub(super) enum Folder {
+    #[default]
+    Absent,
+    /// A manifest with all its files, and its metadata.
+    Complete(StoredManifest, BTreeMap<String, String>),
+    /// The guard, the manifest and the spare of a save that was interrupted or has lost a file.
+    Incomplete(Vec<String>),
 }
 
 impl EarlierSave {
     /// Returns what a save must assume if the lookup fails.
-    pub fn unknown() -> Self {
+    pub fn unknown(keeps_files: bool) -> Self {
         Self {
+            keeps_files,
             // No file has this ETag. So if there is a single file, readers refuse the directory until it is deleted.
             single_etag: Some(String::new()),
             ..Self::default()
         }
     }
 
-    /// Looks at `directory`. With `keeps_files`, the files beside its weights are kept instead of replaced.
+    /// Looks at `directory`, to which a save writes the files `written`. With `keeps_files`, the files of the earlier
+    /// save of the same kind become part of this one, other than the replaced weights.
+    ///
+    /// It lists only the directory itself and those that get weights, because a run may have millions of files below.
     ///
     /// # Errors
     ///
@@ -48,82 +83,259 @@ impl EarlierSave {
     pub async fn find(
         client: &BucketClient,
         directory: &str,
+        written: &BTreeSet<String>,
         keeps_files: bool,
     ) -> Result<Self, Error> {
         let path = format!("{directory}/");
         let (bucket, prefix) = path.split_once('/').expect("it ends with a slash");
-        let bucket = client.bucket(bucket);
-        let names = [SINGLE_FILE, INDEX, GUARD, MANIFEST].map(str::to_owned);
-        let mut found = stat_all(&bucket, prefix, Vec::from(names)).await?;
+        let mut stored = Stored {
+            bucket: client.bucket(bucket),
+            path: &path,
+            prefix,
+            files: BTreeMap::new(),
+        };
+        let directories = families_in(written).map(|family| join(&family.directory, ""));
+        for directory in BTreeSet::from_iter(directories.chain([String::new()])) {
+            let files = stored.list(ListOptions::default().delimiter("/"), &directory);
+            let files = files.await?;
+            stored.files.extend(files);
+        }
+
+        let files = stored.files.iter();
+        let versions = files.map(|(name, file)| (&**name, file.size, &*file.etag));
+        let others = stored.files.keys().filter(|name| !written.contains(*name));
+        let saves = others.filter_map(|name| Some(save_of(name)?.to_owned()));
         let mut earlier = Self {
-            single_etag: found.remove(SINGLE_FILE).map(|file| file.etag),
+            keeps_files,
+            saves: Some(saves.collect()),
+            weights: Some(WeightsVersion::of(versions)),
+            folder: stored.folder().await?,
             ..Self::default()
         };
-        // An interrupted save of the other kind would hide the new one.
-        if found.contains_key(GUARD) && !found.contains_key(MANIFEST) {
-            earlier.replaced.insert(GUARD.to_owned());
+        let index = earlier.find_weights(&stored, written).await?;
+        let hashes = match index {
+            Some(CommitFile::Index { save, .. }) => save.hashes.unwrap_or_default(),
+            _ => BTreeMap::new(),
+        };
+        // Only the save of a model takes over or deletes the files of the earlier one, and needs a reason for a guard.
+        if !written.iter().any(|name| save_of(name).is_some()) {
+            return Ok(earlier);
         }
-
-        let index = found.remove(INDEX);
-        let Some(index) = index.filter(|index| index.size <= MAX_INDEX_BYTES) else {
-            return Ok(earlier);
-        };
-        let (bytes, _) = bucket.get_range(&index.key, Some(&index.etag), ..).await?;
-        let Some(CommitFile::Index { shards, hashes, .. }) = CommitFile::parse(INDEX, &bytes)
-        else {
-            return Ok(earlier);
-        };
-        let hashes = hashes.unwrap_or_default();
-        // Anyone may have written the index. One that points outside of its directory decides nothing.
-        if !shards
-            .iter()
-            .chain(hashes.keys())
-            .all(|name| is_inside(name))
+        if stored
+            .files
+            .keys()
+            .any(|name| EntryPoint::parse(name).is_some())
         {
-            return Ok(earlier);
+            let unrecorded = written
+                .iter()
+                .filter(|name| *name != INDEX && !hashes.contains_key(*name));
+            let (nested, listed): (Vec<_>, Vec<_>) =
+                unrecorded.cloned().partition(|name| name.contains('/'));
+            earlier.overwrites_unrecorded = listed
+                .iter()
+                .any(|name| stored.files.contains_key(name) && save_of(name).is_none())
+                || !stored.stat_all(nested.into_iter()).await?.is_empty();
         }
-        let shards = shards.into_iter();
-        earlier
-            .replaced
-            .extend(shards.filter(|name| name.ends_with(".safetensors")));
-
-        for (name, file) in stat_all(&bucket, prefix, hashes.keys().cloned().collect()).await? {
-            if keeps_files {
-                let hash = hashes[&name].clone();
-                earlier.kept.insert(name, hash);
-            } else if is_as_saved(&file, &format!("{path}{name}"), &name) {
-                earlier.replaced.insert(name);
-            }
+        if !hashes.is_empty() {
+            earlier.find_files(&stored, written, hashes).await?;
         }
         Ok(earlier)
     }
-}
 
-/// Returns whether a save has written this very file. What a person has stored or copied there is never deleted.
-fn is_as_saved(file: &ObjectInfo, path: &str, name: &str) -> bool {
-    match Mark::of(&file.metadata) {
-        Some(Mark::Placed { place, .. }) => place == place_of(path, name),
-        Some(Mark::Bare) => true,
-        None => false,
+    /// Finds the weights that go, and those that stay in the way. Returns the earlier [`INDEX`], if that is replaced.
+    async fn find_weights(
+        &mut self,
+        stored: &Stored<'_>,
+        written: &BTreeSet<String>,
+    ) -> Result<Option<CommitFile>, Error> {
+        let mut replacement = Replacement::default();
+        let mut commit = None;
+        for (name, file) in stored.files.iter().filter(|(name, _)| is_index(name)) {
+            let indexes = if written.contains(name) {
+                &mut replacement.before
+            } else {
+                &mut replacement.after
+            };
+            let bytes = stored.read(file).await?.unwrap_or_default();
+            indexes.add(name, &bytes);
+            if name == INDEX {
+                commit = CommitFile::parse(INDEX, &bytes);
+            }
+        }
+        // A save has all shards of its indexes.
+        let mut models = Models::new();
+        for name in written {
+            if let Some(entry) = EntryPoint::parse(name) {
+                models.entry(entry.family).or_default().push(name);
+            }
+        }
+        // An index may have shards in a subdirectory that has not been listed.
+        let may_exist = |name: &str| stored.files.contains_key(name) || name.contains('/');
+        self.replaced = replacement.replaced(&models, |name, _| {
+            !written.contains(name) && may_exist(name)
+        });
+        if self.replaced.contains(SINGLE_FILE) {
+            self.single_etag = Some(stored.files[SINGLE_FILE].etag.clone());
+        }
+        let remaining = stored.files.keys().chain(written);
+        let remaining = remaining.filter(|name| !self.replaced.contains(*name));
+        self.rivals = Vec::from_iter(replacement.rivals(written, &remaining.cloned().collect()));
+        Ok(commit.filter(|_| written.contains(INDEX) || self.replaced.contains(INDEX)))
+    }
+
+    /// Finds which of the files with these `hashes` in the earlier index are kept, and which go.
+    async fn find_files(
+        &mut self,
+        stored: &Stored<'_>,
+        written: &BTreeSet<String>,
+        hashes: BTreeMap<String, String>,
+    ) -> Result<(), Error> {
+        // Anyone may have written the index. It has no say outside of its directory.
+        let names = hashes.keys().filter(|name| is_inside(name)).cloned();
+        let found = stored.stat_all(names.chain([INDEX.to_owned()])).await?;
+        let has_marks = found.values().any(|it| Mark::of(&it.metadata).is_some());
+        for (name, file) in found {
+            let is_decided = written.contains(&name) || self.replaced.contains(&name);
+            let Some(recorded) = hashes.get(&name).filter(|_| !is_decided) else {
+                continue;
+            };
+            if self.keeps_files {
+                // A person or an interrupted save may have replaced it since.
+                let hash = stored.hash(&file).await?;
+                self.kept
+                    .insert(name, hash.unwrap_or_else(|| recorded.clone()));
+                continue;
+            }
+            // What a person has stored or copied there is never deleted. Without marks, only the bytes tell.
+            let is_as_saved = if has_marks {
+                let place = place_of(&format!("{}{name}", stored.path), &name);
+                Mark::is_at(&file.metadata, &place)
+            } else {
+                stored.hash(&file).await?.as_ref() == Some(recorded)
+            };
+            if is_as_saved {
+                self.replaced.insert(name);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the weights that stay, although a loader might take them instead of the saved ones, or combine both.
+    pub fn rivals(&self) -> &[String] {
+        &self.rivals
+    }
+
+    /// Returns whether the directory may have a complete [`FolderSave`](super::FolderSave).
+    pub fn may_have_manifest(&self) -> bool {
+        self.saves.is_none() || matches!(self.folder, Folder::Complete(..))
+    }
+
+    /// Returns the deletion of the replaced files, other than those that `is_deleted` already.
+    pub(super) fn delete_replaced(
+        &self,
+        directory: &str,
+        is_deleted: impl Fn(&str) -> bool,
+    ) -> [Change; 2] {
+        // Readers recognize the files of a replaced save by its shards, and an index must not outlive those.
+        let names = self.replaced.iter().filter(|name| !is_deleted(name));
+        let (shards, others): (Vec<_>, Vec<_>) = names
+            .partition(|name| name.ends_with(".safetensors") && EntryPoint::parse(name).is_none());
+        let path = |name| format!("{directory}{name}");
+        [
+            Change::delete(others.into_iter().map(path)),
+            Change::delete_unordered(shards.into_iter().map(path)),
+        ]
     }
 }
 
-/// Returns those of the files below `prefix` that exist, by name.
-async fn stat_all(
-    bucket: &Bucket,
-    prefix: &str,
-    names: Vec<String>,
-) -> Result<BTreeMap<String, ObjectInfo>, Error> {
-    let keys = Vec::from_iter(names.iter().map(|name| format!("{prefix}{name}")));
-    let mut found = BTreeMap::new();
-    for (name, result) in names.into_iter().zip(bucket.stat_many(&keys).await) {
-        match result {
-            Ok(file) => _ = found.insert(name, file),
-            // An index may have a name that is too long for a key.
-            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidInput) => {
+/// A directory in a bucket.
+struct Stored<'a> {
+    bucket: Bucket,
+    /// `BUCKET/PREFIX/`.
+    path: &'a str,
+    prefix: &'a str,
+    /// The listed files, by name.
+    files: BTreeMap<String, ObjectInfo>,
+}
+
+impl Stored<'_> {
+    /// Returns the files that a listing of the subdirectory `below` has, by name.
+    async fn list(
+        &self,
+        options: ListOptions,
+        below: &str,
+    ) -> Result<BTreeMap<String, ObjectInfo>, Error> {
+        let options = options.prefix(format!("{}{below}", self.prefix));
+        let mut pages = self.bucket.pages(options);
+        let mut files = BTreeMap::new();
+        while let Some(page) = pages.try_next().await? {
+            let named = |it: ObjectInfo| Some((it.key.strip_prefix(self.prefix)?.to_owned(), it));
+            files.extend(page.objects.into_iter().filter_map(named));
+            check_count(files.len())?;
+        }
+        Ok(files)
+    }
+
+    /// Returns those of the files `names` that exist, with their metadata.
+    async fn stat_all(
+        &self,
+        names: impl Iterator<Item = String>,
+    ) -> Result<BTreeMap<String, ObjectInfo>, Error> {
+        let names = Vec::from_iter(names);
+        let keys = Vec::from_iter(names.iter().map(|name| format!("{}{name}", self.prefix)));
+        let mut found = BTreeMap::new();
+        for (name, result) in names.into_iter().zip(self.bucket.stat_many(&keys).await) {
+            match result {
+                Ok(file) => _ = found.insert(name, file),
+                // An index may have a name that is too long for a key.
+                Err(error)
+                    if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidInput) => {}
+                Err(error) => return Err(error),
             }
-            Err(error) => return Err(error),
+        }
+        Ok(found)
+    }
+
+    /// Returns the contents of `file`, unless it is too large or has just been deleted.
+    async fn read(&self, file: &ObjectInfo) -> Result<Option<Bytes>, Error> {
+        if file.size > MAX_INDEX_BYTES {
+            return Ok(None);
+        }
+        // The cache may serve another version than a listing has, so this names none.
+        match self.bucket.get_range(&file.key, None, ..).await {
+            Ok((bytes, _)) => Ok(Some(bytes)),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
         }
     }
-    Ok(found)
+
+    async fn hash(&self, file: &ObjectInfo) -> Result<Option<String>, Error> {
+        let bytes = self.read(file).await?;
+        blocking(move || Ok(bytes.map(|bytes| sha256(&bytes)))).await
+    }
+
+    async fn folder(&self) -> Result<Folder, Error> {
+        let mut names = vec![GUARD.to_owned()];
+        if let Some(file) = self.files.get(MANIFEST) {
+            let bytes = self.read(file).await?.unwrap_or_default();
+            if let Some(manifest) = StoredManifest::parse(&bytes) {
+                let mut unlisted = manifest.files.clone();
+                unlisted.retain(|name| !self.files.contains_key(name));
+                unlisted.insert(MANIFEST.to_owned());
+                let count = unlisted.len();
+                let mut found = self.stat_all(unlisted.into_iter()).await?;
+                if found.len() == count
+                    && let Some(file) = found.remove(MANIFEST)
+                {
+                    return Ok(Folder::Complete(manifest, file.metadata));
+                }
+                names.push(MANIFEST.to_owned());
+            }
+        }
+        if !names.iter().any(|name| self.files.contains_key(name)) {
+            return Ok(Folder::Absent);
+        }
+        names.extend(self.list(ListOptions::default(), SPARE).await?.into_keys());
+        Ok(Folder::Incomplete(names))
+    }
 }

@@ -1,9 +1,13 @@
 //! The save of a directory whose files keep their names.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::{
     change::Change,
     commit_file::{StoredManifest, manifest_id},
-    names::{GUARD, MANIFEST, SPARE},
+    earlier::{EarlierSave, Folder},
+    mark,
+    names::{GUARD, MANIFEST, SPARE, save_id},
     stage::Stage,
 };
 
@@ -16,13 +20,12 @@ pub struct FolderSave {
     directory: String,
     /// Where the files go: the directory, or its spare.
     target: String,
-    names: Vec<String>,
+    names: BTreeSet<String>,
 }
 
 impl FolderSave {
     /// Begins a save of the files `names` to `directory`.
-    pub fn new(directory: &str, mut names: Vec<String>) -> Self {
-        names.sort();
+    pub fn new(directory: &str, names: BTreeSet<String>) -> Self {
         Self {
             directory: format!("{directory}/"),
             target: format!("{directory}/"),
@@ -56,22 +59,37 @@ impl FolderSave {
             Change::Put {
                 path: format!("{}{GUARD}", self.directory),
                 contents: Vec::new(),
+                metadata: BTreeMap::new(),
             },
             Change::delete([self.path(MANIFEST)]),
             Change::delete(last.map(|name| self.path(name))),
         ]
     }
 
-    /// Returns the change after the last file.
-    pub fn commit(&self, random: u128) -> Change {
+    /// Returns the changes after the last file.
+    pub fn commit(&self, earlier: &EarlierSave, random: u128) -> Vec<Change> {
+        let mut changes = Vec::new();
+        let mut files = self.names.clone();
+        if self.target == self.directory {
+            // Readers take all files beside a manifest, so the replaced weights must be gone before it appears.
+            changes.extend(earlier.delete_replaced(&self.directory, |_| false));
+            // A step of `Trainer` keeps its state if a variant or an adapter is saved to it.
+            if let (Folder::Complete(manifest, _), true) = (&earlier.folder, earlier.keeps_files) {
+                files.extend(&manifest.files - &earlier.replaced);
+            }
+        }
         let manifest = StoredManifest {
             id: manifest_id(random),
-            files: self.names.clone(),
+            files,
+            follows: Some(earlier.saves.clone().unwrap_or_default()),
         };
-        Change::Put {
-            path: self.path(MANIFEST),
-            contents: serde_json::to_vec(&manifest).expect("all keys are strings"),
-        }
+        let path = self.path(MANIFEST);
+        changes.push(Change::Put {
+            metadata: mark::metadata(&save_id(random), &path, MANIFEST),
+            path,
+            contents: manifest.encode(),
+        });
+        changes
     }
 
     /// Returns the changes that delete this save, as for a spare that is no longer needed.

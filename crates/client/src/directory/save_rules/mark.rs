@@ -2,11 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use crate::directory::digest::short_hash;
+use super::names::save_of;
+use crate::directory::{
+    digest::short_hash,
+    weights::{EntryPoint, Family, is_configuration},
+};
 
 const KEY: &str = "saved-by";
+/// The key of the [`WeightsVersion`] that was there when a file was written.
+const OVER_KEY: &str = "saved-over";
 
-/// The mark on a file that a save has written beside the weights.
+/// The mark on a file that a save has written. Up to release 0.5, shards, indexes and manifests have none.
 pub(in crate::directory) enum Mark<'a> {
     /// `ID PLACE`: the ID in the names of the save's shards, and the [place](place_of) of the file.
     Placed { save: &'a str, place: &'a str },
@@ -22,6 +28,64 @@ impl<'a> Mark<'a> {
             Some((save, place)) => Some(Self::Placed { save, place }),
             None => (text == "infinicache").then_some(Self::Bare),
         }
+    }
+
+    /// Returns whether a save has written the file with this `metadata` at `place`, so that it is no copy or upload.
+    pub(in crate::directory) fn is_at(metadata: &BTreeMap<String, String>, place: &str) -> bool {
+        match Mark::of(metadata) {
+            Some(Mark::Placed { place: marked, .. }) => marked == place,
+            Some(Mark::Bare) => true,
+            None => false,
+        }
+    }
+}
+
+/// The state of the weights in a directory. A commit or an upload changes it, and an interrupted save does not.
+#[derive(Clone, Debug)]
+pub(in crate::directory) struct WeightsVersion {
+    /// A hash of their names and sizes.
+    layout: String,
+    /// A hash of their ETags.
+    etags: String,
+}
+
+impl WeightsVersion {
+    /// Takes the name, the size and the ETag of each file of a directory, sorted by name.
+    pub(in crate::directory) fn of<'a>(
+        files: impl Iterator<Item = (&'a str, u64, &'a str)>,
+    ) -> Self {
+        let mut layout = String::new();
+        let mut etags = String::new();
+        for (name, size, etag) in files {
+            let is_weights =
+                EntryPoint::parse(name).is_some() || Family::suggested_by(name).is_some();
+            if is_weights && !name.contains('/') && save_of(name).is_none() {
+                layout += &format!("{name} {size}\n");
+                etags += etag;
+            }
+        }
+        Self {
+            layout: short_hash(&layout),
+            etags: short_hash(&etags),
+        }
+    }
+
+    /// Returns the entry that joins the mark of a file which is written now.
+    pub(super) fn entry(&self) -> (String, String) {
+        let text = format!("{} {}", self.layout, self.etags);
+        (OVER_KEY.to_owned(), text)
+    }
+
+    /// Returns whether the weights were the same when the file `name` was written, if its `metadata` says.
+    pub(in crate::directory) fn predates(
+        &self,
+        name: &str,
+        metadata: &BTreeMap<String, String>,
+    ) -> Option<bool> {
+        let (layout, etags) = metadata.get(OVER_KEY)?.split_once(' ')?;
+        // An eviction from a write-back bucket can change an ETag too, which is too weak a reason to accept a
+        // configuration.
+        Some(layout == self.layout && (etags == self.etags || is_configuration(name)))
     }
 }
 

@@ -1,20 +1,18 @@
 //! The save of a model: shards with new names, then marked files, and then the index, which replaces the model.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use infinicache_sigv4::hex;
-use ring::digest::{SHA256, digest};
 use serde_json::{Map, Value, json};
 
 use super::{
     change::Change,
     commit_file::SaveMetadata,
-    earlier::EarlierSave,
-    mark,
-    names::{INDEX, SINGLE_FILE, is_inside, save_id, shard_name, without_dot},
+    earlier::{EarlierSave, Folder},
+    mark::{self, WeightsVersion},
+    names::{GUARD, INDEX, MANIFEST, SINGLE_FILE, is_inside, save_id, shard_name, without_dot},
 };
 use crate::{
-    directory::indexes::StoredIndex,
+    directory::{digest::sha256, indexes::StoredIndex},
     error::{Error, ErrorKind},
 };
 
@@ -44,16 +42,12 @@ impl ModelSave {
         (1..=count).map(name).collect()
     }
 
-    /// Adds a file beside the weights. Returns the path and the metadata with which to store it after the shards.
+    /// Adds a file beside the weights. Returns the name under which to store it after the shards.
     ///
     /// # Errors
     ///
     /// Returns [`ErrorKind::InvalidInput`] if `name` is outside of the directory, or is where loaders look for weights.
-    pub fn add_file(
-        &mut self,
-        name: &str,
-        contents: &[u8],
-    ) -> Result<(String, BTreeMap<String, String>), Error> {
+    pub fn add_file(&mut self, name: &str, contents: &[u8]) -> Result<String, Error> {
         if !is_inside(name) {
             let text = format!("{name:?} is not a file in the model's directory");
             return Err(Error::new(ErrorKind::InvalidInput, text));
@@ -63,11 +57,29 @@ impl ModelSave {
             let text = format!("files cannot include {INDEX} or {SINGLE_FILE}");
             return Err(Error::new(ErrorKind::InvalidInput, text));
         }
-        let hash = hex(digest(&SHA256, contents).as_ref());
-        self.hashes.insert(name.to_owned(), hash);
-        let path = self.path(name);
-        let metadata = mark::metadata(&self.id, &path, name);
-        Ok((path, metadata))
+        self.hashes.insert(name.to_owned(), sha256(contents));
+        Ok(name.to_owned())
+    }
+
+    /// Returns the metadata with which to store the file `name`. A shard need not wait for `earlier`.
+    pub fn metadata(&self, name: &str, earlier: Option<&EarlierSave>) -> BTreeMap<String, String> {
+        let mut metadata = mark::metadata(&self.id, &self.path(name), name);
+        let weights = earlier.and_then(|earlier| earlier.weights.as_ref());
+        metadata.extend(weights.map(WeightsVersion::entry));
+        metadata
+    }
+
+    /// Returns the changes between the shards and the files.
+    ///
+    /// Without a hash, only its mark shows that a file belongs to another save than the weights, and neither a
+    /// directory origin nor a fallback has marks. So the guard keeps readers out until the commit.
+    pub fn begin_files(&self, earlier: &EarlierSave) -> Option<Change> {
+        let needs_guard = earlier.overwrites_unrecorded && matches!(earlier.folder, Folder::Absent);
+        needs_guard.then(|| Change::Put {
+            path: self.path(GUARD),
+            contents: Vec::new(),
+            metadata: BTreeMap::new(),
+        })
     }
 
     /// Returns the changes that replace the model, once all shards and files are stored. `weight_map` has the shard of
@@ -84,6 +96,8 @@ impl ModelSave {
             let own = json!(SaveMetadata {
                 hashes: Some(hashes.clone()),
                 replaces: replaces.cloned(),
+                keeps_files: Some(earlier.keeps_files),
+                follows: earlier.saves.clone(),
             });
             let mut metadata = metadata.clone();
             metadata.extend(own.as_object().cloned().unwrap_or_default());
@@ -94,25 +108,42 @@ impl ModelSave {
             Change::Put {
                 path: self.path(INDEX),
                 contents: serde_json::to_vec(&index).expect("all keys are strings"),
+                metadata: self.metadata(INDEX, None),
             }
         };
-        match &earlier.single_etag {
-            None => vec![put_index(None)],
-            // transformers would prefer the single file, so readers must know that it belongs to the old model.
-            Some(etag) => vec![
-                put_index(Some(etag)),
-                Change::delete([self.path(SINGLE_FILE)]),
-                put_index(None),
-            ],
+        // transformers would prefer a single file, so readers must know that it belongs to the old model.
+        let mut changes = vec![put_index(earlier.single_etag.as_ref())];
+        match &earlier.folder {
+            Folder::Absent if earlier.overwrites_unrecorded => {
+                changes.push(Change::delete([self.path(GUARD)]))
+            }
+            Folder::Absent => {}
+            // A step of `Trainer` stays in its run, with the new weights.
+            Folder::Complete(manifest, metadata) => {
+                let mut weights = BTreeSet::from_iter(weight_map.values().cloned());
+                weights.insert(INDEX.to_owned());
+                let amended = manifest.amended(&earlier.replaced, &weights);
+                changes.extend(amended.map(|contents| Change::Put {
+                    path: self.path(MANIFEST),
+                    contents,
+                    metadata: metadata.clone(),
+                }));
+            }
+            // Readers would refuse the new model for its sake.
+            Folder::Incomplete(names) => {
+                changes.push(Change::delete(names.iter().map(|name| self.path(name))));
+            }
         }
+        if earlier.single_etag.is_some() {
+            changes.extend([Change::delete([self.path(SINGLE_FILE)]), put_index(None)]);
+        }
+        changes
     }
 
     /// Returns the deletion of what this save has replaced. Publish the step first, because replicas may be reading
     /// those files, and recover only if they find a newer save.
-    pub fn delete_replaced(&self, earlier: &EarlierSave) -> Change {
-        let replaced = earlier.replaced.iter();
-        let unused = replaced.filter(|name| !self.hashes.contains_key(*name));
-        Change::delete_unordered(unused.map(|name| self.path(name)))
+    pub fn delete_replaced(&self, earlier: &EarlierSave) -> [Change; 2] {
+        earlier.delete_replaced(&self.path(""), |name| name == SINGLE_FILE)
     }
 
     fn path(&self, name: &str) -> String {

@@ -1,6 +1,6 @@
 //! A run: a directory with one subdirectory for each step, and the record of the last save that replicas follow.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use super::{
     change::Change,
@@ -25,6 +25,7 @@ pub fn publish_step(run: &str, step: u128, random: u128) -> Change {
     Change::Put {
         path: format!("{run}/{PUBLISHED}"),
         contents: format!("{step} {random:032x}\n").into_bytes(),
+        metadata: BTreeMap::new(),
     }
 }
 
