@@ -1,4 +1,4 @@
-"""Asks `from_pretrained` of transformers or diffusers which weights a directory has.
+"""Asks `from_pretrained` of transformers or diffusers which weights a directory has, and runs `save_pretrained`.
 
 The frameworks have an environment of their own, in which this file runs as a program.
 """
@@ -9,7 +9,6 @@ import subprocess
 import sys
 import tempfile
 import warnings
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -30,12 +29,19 @@ class Loaders:
         return self._ask(frozenset(files.items()), framework, variant) if files else None
 
     def _ask_process(self, files: frozenset[tuple[str, bytes]], framework: str, variant: str | None) -> Loaded:
-        assert self._process.stdin and self._process.stdout
         with tempfile.TemporaryDirectory() as folder:
             for name, data in [*files, ("config.json", b"{}")]:
                 Path(folder, name).write_bytes(data)
-            print(json.dumps([folder, framework, variant]), file=self._process.stdin, flush=True)
-            return json.loads(self._process.stdout.readline())
+            return self._call("load", folder, framework, variant)
+
+    def save(self, folder: Path, framework: str, variant: str | None, version: int) -> None:
+        """Saves the tiny model in one file, with `version` in each tensor."""
+        self._call("save", str(folder), framework, variant, version)
+
+    def _call(self, *request: object) -> Any:
+        assert self._process.stdin and self._process.stdout
+        print(json.dumps(request), file=self._process.stdin, flush=True)
+        return json.loads(self._process.stdout.readline())
 
     def close(self) -> None:
         self._process.kill()
@@ -50,7 +56,7 @@ def _add_parameters(model: Any) -> None:
 
 
 @functools.cache
-def _transformers() -> Callable[..., Any]:
+def _transformers() -> Any:
     import transformers
 
     transformers.logging.set_verbosity_error()
@@ -64,11 +70,11 @@ def _transformers() -> Callable[..., Any]:
             _add_parameters(self)
             self.post_init()
 
-    return Tiny.from_pretrained
+    return Tiny
 
 
 @functools.cache
-def _diffusers() -> Callable[..., Any]:
+def _diffusers() -> Any:
     import diffusers
 
     diffusers.logging.set_verbosity(diffusers.logging.CRITICAL)
@@ -81,13 +87,21 @@ def _diffusers() -> Callable[..., Any]:
             super().__init__()
             _add_parameters(self)
 
-    return functools.partial(Tiny.from_pretrained, low_cpu_mem_usage=False)
+    return Tiny
+
+
+def _save(folder: str, framework: str, variant: str | None, version: int) -> None:
+    model = _diffusers()() if framework == "diffusers" else _transformers()(_transformers().config_class())
+    for name in TENSORS:
+        getattr(model, name).data.fill_(version)
+    model.save_pretrained(folder, variant=variant)
 
 
 def _load(folder: str, framework: str, variant: str | None) -> Loaded:
-    from_pretrained = {"transformers": _transformers, "diffusers": _diffusers}[framework]()
+    kind = _diffusers() if framework == "diffusers" else _transformers()
+    options = {"low_cpu_mem_usage": False} if framework == "diffusers" else {}
     try:
-        model, report = from_pretrained(folder, variant=variant, output_loading_info=True)
+        model, report = kind.from_pretrained(folder, variant=variant, output_loading_info=True, **options)
     except Exception:
         # Each format has its own errors for a damaged file. The callers check that whole models do load.
         return None
@@ -97,4 +111,5 @@ def _load(folder: str, framework: str, variant: str | None) -> Loaded:
 if __name__ == "__main__":
     replies, sys.stdout = sys.stdout, sys.stderr
     for line in sys.stdin:
-        print(json.dumps(_load(*json.loads(line))), file=replies, flush=True)
+        action, *arguments = json.loads(line)
+        print(json.dumps((_load if action == "load" else _save)(*arguments)), file=replies, flush=True)

@@ -3,6 +3,8 @@
 The models have real layouts, and the frameworks' own loaders say which weights a directory has. Each tensor has the
 number of its version, plus a half once the user has edited it.
 
+`History` follows one fetched directory. `Overwrites` has every kind of writer on one path, and loads after each.
+
 DIRECTORY_SEEDS chooses the seeds, as FIRST..END. If DIRECTORY_DIFFUSERS names a Python that has both diffusers and
 transformers, every second history has a model of diffusers. `scripts/test-python-long directories` sets both.
 """
@@ -16,7 +18,7 @@ import random
 import re
 import shutil
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
 
@@ -25,18 +27,21 @@ import pytest
 import torch
 from directories import Files, Site, assert_one_version, killing_at, write
 from harness import TIMEOUT, TOOLS, Killed, Mortal
-from layouts import SHARD_NAMES, VARIANTS, Family, deserialize, serialize, shards_of
+from layouts import SHARD_NAMES, VARIANTS, Family, deserialize, save_pretrained, serialize, shards_of
 from loaders import TENSORS, Loaded, Loaders
 from mirrored import HUB_SETTINGS
 from samples import contents
 
-from infinicache import fetch_directory
-from infinicache.safetensors import save
+from infinicache import Client, _folder
+from infinicache._group import Group
+from infinicache._steps import Steps
+from infinicache.safetensors import load, save
 
 SEEDS = range(*map(int, os.environ.get("DIRECTORY_SEEDS", "0..40").split("..")))
 DIFFUSERS = os.environ.get("DIRECTORY_DIFFUSERS")
 FRAMEWORKS = ["transformers", "diffusers"] if DIFFUSERS else ["transformers"]
 STEPS = 16
+OVERWRITES = 6
 # A start of `aws` or `hf` takes longer than a whole history, so only every such history has them.
 TOOLS_EVERY = 10
 
@@ -93,9 +98,11 @@ class History:
         # What a local directory would have after the same changes as each source.
         self.sources: dict[str, Files] = {name: {} for name in [*self.buckets, self.hub]}
         self.main = self.random.choice(list(self.sources))
-        # The names that the last save of each source has recorded, and the files that have the mark of a save.
+        # The `files` of each source's model, if `save` has written that, and those of them that nobody has replaced.
         self.recorded: dict[str, set[str]] = collections.defaultdict(set)
         self.saved: dict[str, set[str]] = collections.defaultdict(set)
+        # Those that have come back with an upload of the fetched directory. The next save may keep them.
+        self.returned: dict[str, set[str]] = collections.defaultdict(set)
         # The source of each fetched file, the files that the user has written, and those of them that were fetched.
         self.fetched: dict[str, str] = {}
         self.own: Files = {}
@@ -158,6 +165,7 @@ class History:
         self.saved[source] = {name for name in self.saved[source] if files.get(name) == old[name]}
         if files.get(INDEX) != old.get(INDEX):
             self.recorded[source] = set()
+            self.saved[source] = set()
         if source == self.hub:
             self.repository.commit(files)
 
@@ -171,36 +179,30 @@ class History:
         weights = {name: torch.tensor([float(version)]) for name in TENSORS}
         self.unchanged.discard(source)
         replaced = set(self.saved[source])
-        deleted = replaced & self.recorded[source] - files.keys()
         try:
             client = Mortal(self.random.randrange(12), self.site.mirror.cache.url)
             save(path, weights, files=files, client=client)
         except Killed:
             self.counts["killed save"] += 1
-            deleted = set()
             self.check_killed_save(path, old, files)
+            # A kill after the commit leaves these, and the next index does not know them. `Overwrites` keeps them.
+            self.site.client.delete_many(f"{path}/{name}" for name in replaced - files.keys())
             save(path, weights, files=files, client=self.site.client)
         index = self.site.client.get(f"{path}/{INDEX}")
         [shard] = shards_of({INDEX: index}, INDEX)
         new = files | {INDEX: index, shard: self.site.client.get(f"{path}/{shard}")}
         # A killed save may leave the plain shards that its first index has replaced. No index names those.
         listed = self.site.names(path)
-        # If an upload or a killed save has replaced their index, the files of an earlier save are only left out.
-        assert not listed & deleted
-        self.site.client.delete_many(f"{path}/{name}" for name in replaced - files.keys())
+        assert not listed & replaced - files.keys()
         shards = {name for name in shards_of(old, INDEX) if name not in listed or is_generated(name)}
-        gone = {Family().single, *shards, *replaced}
+        gone = {Family().single, *shards, *replaced, *(self.returned.pop(source, set()) - listed)}
         self.sources[source] = {name: data for name, data in old.items() if name not in gone} | new
         self.recorded[source] = set(files)
         self.saved[source] = set(files)
 
     def check_killed_save(self, path: str, old: Files, files: Files) -> None:
         try:
-            with pytest.MonkeyPatch.context() as patch:
-                # Its pauses wait for a save that still runs.
-                patch.setattr("infinicache._directory.retry_if_replaced", lambda load: load())
-                with fetch_directory(path, client=self.site.client) as folder:
-                    found = contents(folder)
+            found = self.site.fetch(path)
         except OSError as error:
             assert re.search("another save|interrupted|no such directory", str(error)), error
             return
@@ -208,9 +210,7 @@ class History:
         is_old = loaded == self.load(old, framework="transformers")
         expected = {name: old.get(name) for name in files} if is_old else files
         assert loaded or is_old
-        # The save may have overwritten a file that belongs to neither, which is then left out.
-        assert all(found.get(name) in (data, None) for name, data in expected.items()), (found, old, files)
-        assert is_old or files.items() <= found.items()
+        assert {name: found.get(name) for name in files} == expected, (found, old, files)
 
     def upload(self, source: str, deletes: bool = False) -> None:
         """Uploads a new model over whatever is there."""
@@ -253,7 +253,7 @@ class History:
             return
         if not disk or any(name.endswith(".json") and disk[name] != old.get(name) for name in weights):
             return
-        if not weights <= old.keys() or not self.recorded[source] <= disk.keys():
+        if not weights <= old.keys():
             return
         self.counts["upload back"] += 1
         self.site.check("put", source, self.folder, "--delete")
@@ -266,8 +266,10 @@ class History:
             elif name not in self.ever_fetched and not (is_weights(name) and weights - self.fetched.keys()):
                 assert name in left, "it was left out by the patterns"
         self.set_files(source, {name: data for name, data in old.items() if name in left} | disk)
-        # An uploaded file has no mark.
+        self.returned[source] |= self.recorded[source] & disk.keys()
         self.saved[source] -= disk.keys()
+        if INDEX in disk:
+            self.recorded[source] = set()
         # Shards of an earlier version, or without the others, would make the source itself wrong.
         is_stale = any(self.originals.get(name, disk[name]) != old[name] for name in weights)
         new = self.sources[source]
@@ -280,7 +282,14 @@ class History:
         files = dict(self.sources[source])
         name = self.random.choice([*SAVED, *OTHERS, *OTHERS])
         doomed = {other for other in files if clashes(other, {name: b""})}
-        if name in files and name not in self.recorded[source] and self.random.random() < 0.5:
+        deletes = name in files and self.random.random() < 0.5
+        if deletes and name in self.recorded[source]:
+            # Nothing tells this from an eviction, so a fetch fails until the file is back.
+            self.site.client.delete(f"{source}/{name}")
+            with pytest.raises(FileNotFoundError, match="deleted or evicted"):
+                self.site.fetch(source)
+            deletes = False
+        if deletes:
             doomed.add(name)
         else:
             files[name] = self.data()
@@ -486,9 +495,196 @@ class History:
             self.tool(TOOLS / "s3/bin/aws", "s3", "sync", "--quiet", source.replace("infinicache:", "s3:"), theirs)
         self.counts["comparison"] += 1
         copy = contents(theirs)
-        # Only the leftovers of other saves may be missing.
+        # Only the shards of other saves may be missing.
         assert found.items() <= copy.items()
-        assert all(name in SAVED or is_generated(name) for name in copy.keys() - found.keys())
+        assert all(map(is_generated, copy.keys() - found.keys()))
+
+
+class Overwrites:
+    """Writers of every kind take turns on one step of a run. It must then load as a local directory would."""
+
+    def __init__(self, site: Site, loaders: Loaders, seed: int, root: Path, counts: collections.Counter[str]) -> None:
+        self.site = site
+        self.loaders = loaders
+        self.random = random.Random(seed)
+        self.root = root
+        self.counts = counts
+        self.run_path = f"{self.random.choice(['kept', 'disk'])}/overwrites-{seed}"
+        self.framework = self.random.choice(FRAMEWORKS)
+        self.version = 0
+        # The version of each variant, if that is certain.
+        self.weights: dict[str | None, int] = {}
+        # The contents that each other file may have, with None for its absence. A kill leaves several.
+        self.others: dict[str, set[bytes | None]] = collections.defaultdict(lambda: {None})
+        # The files that have come with a saved model, which a `save` with files may delete.
+        self.saved: set[str] = set()
+        self.is_checkpoint = False
+
+    @property
+    def path(self) -> str:
+        return f"{self.run_path}/1"
+
+    def run(self) -> None:
+        savers = [self.save_pretrained, self.save_pretrained, self.save_step]
+        savers += [self.save] * (self.framework == "transformers")
+        for _ in range(OVERWRITES):
+            variant = self.random.choice([None, None, "fp16"])
+            writers = [*savers, self.put]
+            if self.random.random() < 0.25:
+                variant = self.kill(self.random.choice(savers), variant)
+            elif self.weights:
+                writers += [self.tune_and_put, self.put_elsewhere, self.copy_in]
+                # A lookup fails while an origin is down, which a directory never is.
+                if self.framework == "transformers" and self.path.startswith("kept"):
+                    writers.append(self.save_without_lookup)
+            writer = self.random.choice(writers)
+            self.version += 1
+            print(writer.__name__, self.path, variant, self.version)
+            self.counts[writer.__name__] += 1
+            writer(Family(self.framework, variant=variant), self.site.client)
+            self.check()
+
+    def model(self, family: Family, count: int | None = None) -> Files:
+        weights = family.files(self.version, self.random.choice([0, 2, 3]) if count is None else count)
+        return weights | {"config.json": self.data()}
+
+    def data(self) -> bytes:
+        return b'{"version": %d}' % self.version
+
+    def tokenizer(self) -> Files:
+        names = self.random.choice([[], [], ["tokenizer.json"], ["tokenizer.json", "chat_template.jinja"]])
+        return dict.fromkeys(names, self.data())
+
+    def record(self, family: Family, files: Files, call: Callable[[], object], *, is_model_save: bool = False) -> None:
+        """Makes the `call` that writes `files` and the weights of `family`."""
+        others = {name: data for name, data in files.items() if not is_weights(name)}
+        self.weights.pop(family.variant, None)
+        for name, data in others.items():
+            self.others[name].add(data)
+        if is_model_save:
+            self.saved |= others.keys()
+        call()
+        self.weights[family.variant] = self.version
+        self.others |= {name: {data} for name, data in others.items()}
+        if not is_model_save:
+            self.saved -= others.keys()
+
+    def new_folder(self, files: Files) -> Path:
+        write(folder := self.root / str(self.version), files)
+        return folder
+
+    def put(self, family: Family, _: Client) -> None:
+        folder = self.new_folder(files := self.model(family) | self.tokenizer())
+        self.record(family, files, lambda: self.site.check("put", f"s3://{self.path}", folder))
+
+    def tune_and_put(self, family: Family, _: Client) -> None:
+        """Runs the framework's own save in a fetched directory, which leaves the index of deleted shards."""
+        self.site.check("get", "--recursive", f"s3://{self.path}", folder := self.new_folder({}))
+        self.loaders.save(folder, self.framework, family.variant, self.version)
+        self.counts["stale index"] += (folder / family.indexes[0]).exists()
+        config = {"config.json": (folder / "config.json").read_bytes()}
+        self.record(family, config, lambda: self.site.check("put", f"s3://{self.path}", folder))
+
+    def put_elsewhere(self, *_: object) -> None:
+        """Moves to a copy that has only some of the files."""
+        folder = self.new_folder({})
+        self.site.check("get", "--recursive", f"s3://{self.path}", folder, "--include=*.json,*.safetensors")
+        self.run_path += "-copy"
+        self.site.check("put", f"s3://{self.path}", folder)
+        self.others |= {name: {None} for name in self.others if not name.endswith(".json")}
+        self.is_checkpoint = False
+
+    def copy_in(self, family: Family, client: Client) -> None:
+        """Does what any S3 client does. That deletes nothing, so it writes the form of the weights that is there."""
+        files = self.model(family, 0 if family.single in self.site.names(self.path) else 2)
+        self.record(family, files, lambda: client.put_many({f"{self.path}/{name}": files[name] for name in files}))
+
+    def save(self, _: Family, client: Client) -> None:
+        files = (
+            self.tokenizer() | {"config.json": self.data()} if not self.weights or self.random.random() < 0.5 else {}
+        )
+        for name in self.saved if files else ():
+            self.others[name].add(None)
+        tensors = {name: torch.tensor([float(self.version)]) for name in TENSORS}
+        self.record(Family(), files, lambda: save(self.path, tensors, files=files, client=client), is_model_save=True)
+
+    def save_pretrained(self, family: Family, client: Client) -> None:
+        model = self.model(family)
+        tokenizer = self.tokenizer()
+
+        def call() -> None:
+            save_pretrained(self.path, model, tokenizer, variant=family.variant, client=client)
+
+        self.record(family, model | tokenizer, call, is_model_save=family == Family())
+
+    def save_without_lookup(self, _: Family, client: Client) -> None:
+        def fail(_: object) -> None:
+            raise TimeoutError("the origin is down")
+
+        with pytest.MonkeyPatch.context() as patch, pytest.warns(UserWarning, match="may remain"):
+            patch.setattr("infinicache._background.Lookup.result", fail)
+            self.save_pretrained(Family(), client)
+        # It cannot have amended the manifest.
+        self.is_checkpoint = False
+
+    def save_step(self, _: Family, client: Client) -> None:
+        """Does what the callback for `Trainer` does."""
+        family = Family(self.framework)
+        state = dict.fromkeys(["optimizer.pt", "trainer_state.json"], self.data())
+        folder = self.new_folder(files := self.model(family) | self.tokenizer() | state)
+        self.record(family, files, lambda: _folder.upload(client, folder, self.path, Group(None)))
+        self.is_checkpoint = True
+
+    def kill(self, saver: Callable[[Family, Client], None], variant: str | None) -> str | None:
+        """Interrupts a save at a random request. Returns the variant that it was writing."""
+        variant = variant if saver == self.save_pretrained else None
+        has_manifest = _folder.MANIFEST in self.site.names(self.path)
+        self.version += 1
+        print("killing", saver.__name__, variant, self.version)
+        try:
+            saver(
+                Family(self.framework, variant=variant), Mortal(self.random.randrange(10), self.site.mirror.cache.url)
+            )
+            return variant
+        except Killed:
+            self.counts["killed overwrite"] += 1
+        self.is_checkpoint = False
+        for from_fallback in self.ways():
+            try:
+                found = self.site.fetch(self.path, from_fallback=from_fallback)
+            except OSError as error:
+                assert re.search("another save|interrupted|no such directory", str(error)), error
+                continue
+            # The reference names this limit: beside a manifest, only marks show that a save was interrupted.
+            if found.get("config.json") == self.data() and not (has_manifest and self.path.startswith("disk")):
+                assert self.load(found, variant) in (None, [self.version] * len(TENSORS)), "a mixture of two saves"
+        return variant
+
+    def ways(self) -> list[bool]:
+        return [False, True] if self.path.startswith("disk") else [False]
+
+    def load(self, files: Files, variant: str | None) -> Loaded:
+        family = Family(self.framework, variant=variant)
+        return self.loaders.load({name: files[name] for name in filter(family.has, files)}, self.framework, variant)
+
+    def check(self) -> None:
+        for from_fallback in self.ways():
+            found = self.site.fetch(self.path, from_fallback=from_fallback)
+            for name in {*self.others, *itertools.filterfalse(is_weights, found)}:
+                assert found.get(name) in self.others[name], f"a local directory has another {name}"
+            for variant, version in self.weights.items():
+                expected = dict.fromkeys(TENSORS, version)
+                assert self.load(found, variant) == list(expected.values()), "the framework loads other weights"
+                # vLLM follows an index wherever there is one.
+                for index in found.keys() & Family(self.framework, variant=variant).indexes:
+                    shards = [deserialize(name, found[name]) for name in shards_of(found, index)]
+                    assert dict(collections.ChainMap(*shards)) == expected, "an index leads to other weights"
+        for variant, version in self.weights.items():
+            tensors = load(self.path, variant=variant, client=self.site.client)
+            assert {name: tensor.item() for name, tensor in tensors.items()} == dict.fromkeys(TENSORS, version)
+        if self.is_checkpoint:
+            steps = Steps(self.site.client, self.run_path, _folder.LAYOUT)
+            assert steps.latest() == 1 and "optimizer.pt" in steps.file_names(1), "the run has lost its step"
 
 
 @pytest.fixture(scope="module")
@@ -518,3 +714,19 @@ def test_random_histories(site: Site, loaders: Loaders, tmp_path: Path, capfd: p
     if len(SEEDS) >= 40:
         assert {"comparison", "kill", "killed save", "refusal", "removal", "retention", "upload back"} <= counts.keys()
         assert all(counts[it] for it in ["refusal for edited weights", "replaced weights", "touch", "truncation"])
+
+
+@pytest.mark.filterwarnings("ignore:saved .*, but a loader may take")
+def test_random_overwrites(site: Site, loaders: Loaders, tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    counts: collections.Counter[str] = collections.Counter()
+    # Each step has several loads, so these get a third of the seeds.
+    for seed in range(SEEDS.start // 3, SEEDS.stop // 3):
+        capfd.readouterr()
+        print("seed", seed)
+        (root := tmp_path / str(seed)).mkdir()
+        Overwrites(site, loaders, seed, root, counts).run()
+        shutil.rmtree(root)
+    with capfd.disabled():
+        print(dict(counts))
+    if len(SEEDS) >= 40:
+        assert all(counts[it] for it in ["killed overwrite", "put_elsewhere", "save_without_lookup", "stale index"])
