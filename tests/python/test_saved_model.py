@@ -238,3 +238,11 @@ def test_save_of_a_release_still_notices_an_eviction(client: Client, path: str) 
     client.delete(f"{path}/tokenizer.json")
     with pytest.raises(FileNotFoundError, match="tokenizer"):
         config_files(path)
+
+
+def test_only_recorded_files_have_the_mark_that_releases_know(client: Client, path: str) -> None:
+    """Up to release 0.4, a reader may hide any other file that has it."""
+    save(f"{path}/model", WEIGHTS, files={"config.json": b""})
+    save_pretrained(f"{path}/adapter", {"adapter_model.safetensors": b""})
+    marked = [file.path for file in client.list(f"{path}/") if "saved-by" in client.stat(file.path).metadata]
+    assert marked == [f"{path}/model/config.json"]

@@ -155,11 +155,11 @@ impl Listing {
         for question in &self.questions {
             match question {
                 Question::Lost { originals, .. } => {
-                    names.extend(originals.iter().map(|(name, _)| name))
+                    names.extend(originals.iter().map(|(name, _)| name));
                 }
                 Question::HasMarks { witnesses, .. } => names.extend(witnesses),
                 Question::Leftovers(files, _) => {
-                    names.extend(files.iter().filter(|name| is_wanted(name)))
+                    names.extend(files.iter().filter(|name| is_wanted(name)));
                 }
             }
         }

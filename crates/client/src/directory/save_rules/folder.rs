@@ -85,7 +85,7 @@ impl FolderSave {
         };
         let path = self.path(MANIFEST);
         changes.push(Change::Put {
-            metadata: mark::metadata(&save_id(random), &path, MANIFEST),
+            metadata: mark::metadata(mark::PART_KEY, &save_id(random), &path, MANIFEST),
             path,
             contents: manifest.encode(),
         });

@@ -8,7 +8,11 @@ use crate::directory::{
     weights::{EntryPoint, Family, is_configuration},
 };
 
-const KEY: &str = "saved-by";
+/// The key of the mark on a file beside the weights.
+pub(super) const KEY: &str = "saved-by";
+/// The key of the mark on a shard, an index or a manifest. Up to release 0.4, readers may hide any file with [`KEY`]
+/// that their index has no hash of.
+pub(super) const PART_KEY: &str = "saved-with";
 /// The key of the [`WeightsVersion`] that was there when a file was written.
 const OVER_KEY: &str = "saved-over";
 
@@ -23,7 +27,7 @@ pub(in crate::directory) enum Mark<'a> {
 impl<'a> Mark<'a> {
     /// Returns the mark in an object's metadata, if it has one.
     pub(in crate::directory) fn of(metadata: &'a BTreeMap<String, String>) -> Option<Self> {
-        let text = metadata.get(KEY)?;
+        let text = metadata.get(KEY).or_else(|| metadata.get(PART_KEY))?;
         match text.split_once(' ') {
             Some((save, place)) => Some(Self::Placed { save, place }),
             None => (text == "infinicache").then_some(Self::Bare),
@@ -90,8 +94,8 @@ impl WeightsVersion {
 }
 
 /// Returns the metadata with which the save `save` marks its file `name`, whose path is `path`.
-pub(super) fn metadata(save: &str, path: &str, name: &str) -> BTreeMap<String, String> {
-    BTreeMap::from([(KEY.to_owned(), format!("{save} {}", place_of(path, name)))])
+pub(super) fn metadata(key: &str, save: &str, path: &str, name: &str) -> BTreeMap<String, String> {
+    BTreeMap::from([(key.to_owned(), format!("{save} {}", place_of(path, name)))])
 }
 
 /// Returns what tells a saved file from its copies, which have the same metadata.

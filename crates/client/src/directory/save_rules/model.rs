@@ -63,7 +63,12 @@ impl ModelSave {
 
     /// Returns the metadata with which to store the file `name`. A shard need not wait for `earlier`.
     pub fn metadata(&self, name: &str, earlier: Option<&EarlierSave>) -> BTreeMap<String, String> {
-        let mut metadata = mark::metadata(&self.id, &self.path(name), name);
+        let key = if self.hashes.contains_key(name) {
+            mark::KEY
+        } else {
+            mark::PART_KEY
+        };
+        let mut metadata = mark::metadata(key, &self.id, &self.path(name), name);
         let weights = earlier.and_then(|earlier| earlier.weights.as_ref());
         metadata.extend(weights.map(WeightsVersion::entry));
         metadata
