@@ -197,7 +197,7 @@ class FileSystem(AbstractFileSystem):
         maxdepth: int | None = None,
         **_: Any,
     ) -> None:
-        # The inherited method lists the source again to delete it, and so deletes copies and files that it never copied.
+        # The inherited method lists the source again to delete it, and so deletes copies and uncopied files too.
         if path1 == path2:
             return
         # A local directory moves without `recursive` too.
