@@ -1,12 +1,43 @@
 //! Compares the size of an upload or a model with what the cache can hold.
 
 use anyhow::{Result, bail};
+use infinicache_client::{Name, inventory::Inventory};
 use infinicache_daemon::ByteSize;
 use infinicache_engine::Error;
 use infinicache_policy::kept::RoomAdvice;
 use infinicache_remote::ProxySet;
 
-use crate::{connect::Servers, human, name, origins::Origins};
+use crate::{connect::Servers, human, inventory, name, origins::Origins};
+
+/// Checks that the cache still has the `size` bytes of `name` that it has just fetched. It serves a page without caching
+/// it if only pins and recently used values could give way. A caller who may not ask passes.
+///
+/// # Errors
+///
+/// If a part is missing, with both sizes.
+pub async fn check_cached(servers: &Servers, name: &[u8], mut size: u64) -> Result<()> {
+    // Asking costs a scan of the catalog, and a web server's objects have no known size.
+    if size == 0 {
+        return Ok(());
+    }
+    let Ok(Inventory { total, .. }) = inventory::cached(servers, name).await else {
+        return Ok(());
+    };
+    if matches!(Name::parse(name), Ok(Name::Repository(_) | Name::Image(_))) {
+        // A file that several repositories share counts for only one of them.
+        size = size.min(total.bytes);
+    }
+    let cached = total.cached_bytes + total.parked_bytes;
+    if cached < size {
+        bail!(Error::OutOfMemory(format!(
+            "only {} of {} are cached, because other content takes the room: see infinicache cached, or raise the \
+             capacity",
+            human::bytes(cached),
+            human::bytes(size)
+        )));
+    }
+    Ok(())
+}
 
 /// The limits on what one cache holds. It has none if they are unknown.
 #[derive(Debug, Default)]

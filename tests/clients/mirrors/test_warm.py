@@ -2,11 +2,12 @@
 
 import contextlib
 import http.client
+import os
 
 from .cache import mirror_of
 from .case import Case
 from .clients import fetch
-from .hub import Hub, data_set, random_model
+from .hub import MIB, Hub, data_set, random_model
 from .images import Image
 from .registry import Registry, basic
 from .server import Network, Reply, Server
@@ -43,6 +44,20 @@ class Warm(Case):
             self.assertEqual(result.returncode, 2, result.stdout)
             self.assertIn(f"{name}: expected", result.stdout)
             self.assertNotIn("secret", result.stdout)
+
+    def test_content_that_finds_no_room_is_a_failure(self):
+        hub, origin = Hub(self.sandbox), self.sandbox.directory()
+        hub.add("acme/late", random_model("late", 24 * MIB))
+        for name in "pinned", "late":
+            (origin / name).mkdir()
+            (origin / name / "weights").write_bytes(os.urandom(24 * MIB))
+        flags = [*mirror_of("huggingface", hub), f"--bucket=models=file://{origin}"]
+        cache = self.start(*flags, pool="--nodes 4 --data 2 --parity 1 --memory 16MiB").wake()
+        cache.warm("--pin", "models/pinned/")
+        for name in "models/late", "hf://acme/late":
+            result = cache.warm(name, check=False)
+            self.assertEqual(result.returncode, 5, result.stdout)
+            self.assertIn("are cached", result.stdout)
 
     def test_a_gguf_repository_is_warmed_even_if_the_hub_refuses_its_manifests(self):
         hub = Hub(self.sandbox)
