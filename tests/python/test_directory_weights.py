@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import directories
+import ports
 import pytest
 import torch
 from directories import Files, Site, write
@@ -402,3 +403,17 @@ def test_part_of_a_model_stays_a_part(site: Site, source: str, tmp_path: Path) -
         site.store(source, CONFIG | MODEL.files(version, 3, "by layer"))
         site.check(*get(source, tmp_path, "--include=*.json", f"--include={pattern}"))
         assert contents(tmp_path).keys() == {*CONFIG, INDEX, "layers-0.safetensors"}
+
+
+@pytest.mark.parametrize("mode", ["through", "back,survive=nodes"])
+def test_put_delete_turns_a_file_into_a_directory_and_back(tmp_path: Path, mode: str) -> None:
+    origin = tmp_path / "origin"
+    origin.mkdir()
+    with ports.start([f"runs=file://{origin},write={mode}"]) as full:
+        variables = full.variables("{redis}")
+        for number, name in enumerate(["state", "state/part", "state"]):
+            write(tmp_path / str(number), {name: b"new"})
+            ports.command("put", "--delete", "s3://runs/a", str(tmp_path / str(number)), **variables)
+            if mode != "through":
+                ports.command("flush", "runs", **variables)
+            assert [it for it in origin.rglob("*") if it.is_file()] == [origin / "a" / name]

@@ -64,6 +64,27 @@ impl<'a> Cleanup<'a> {
         }
     }
 
+    /// Deletes the obsolete keys that are files where the upload's `names` need a directory, or the reverse.
+    ///
+    /// A directory origin cannot have both. With write-back, the upload would block the flush, and with it the delete
+    /// that ends the conflict.
+    ///
+    /// # Errors
+    ///
+    /// If a delete fails. A listing that fails is reported only after the upload, which needs none.
+    pub async fn delete_conflicts(&self, names: &BTreeSet<String>) -> Result<()> {
+        let Ok(stored) = self.store.names_under(self.prefix).await else {
+            return Ok(());
+        };
+        let directories = BTreeSet::from_iter(names.iter().flat_map(|name| parents(name)));
+        let mut conflicts = self.plan.obsolete(&self.prefix.to_text(), &stored, true);
+        conflicts.retain(|name| {
+            directories.contains(name.as_str()) || parents(name).any(|it| names.contains(it))
+        });
+        self.delete_names(&conflicts, "what is in the way of the upload")
+            .await
+    }
+
     /// Deletes the keys under the prefix that the finished upload has made obsolete, and reports them.
     ///
     /// # Errors
@@ -138,14 +159,28 @@ impl<'a> Cleanup<'a> {
             };
             with_retries(send).await?;
         }
-        let keys = Vec::from_iter(names.iter().map(|name| key_of(prefix, name)));
-        with_retries(async || store.delete_many(&keys).await).await?;
-        exit::notice(format_args!("deleted {what}: {}", list_names(&names)));
+        self.delete_names(&names, what).await?;
         for name in &names {
             stored.remove(name);
         }
         Ok(())
     }
+
+    /// Deletes the keys with these `names` under the prefix, and reports them as `what`.
+    async fn delete_names(&self, names: &[String], what: &str) -> Result<()> {
+        if names.is_empty() {
+            return Ok(());
+        }
+        let keys = Vec::from_iter(names.iter().map(|name| key_of(self.prefix, name)));
+        with_retries(async || self.store.delete_many(&keys).await).await?;
+        exit::notice(format_args!("deleted {what}: {}", list_names(names)));
+        Ok(())
+    }
+}
+
+/// Returns the directories that contain the file `name`.
+fn parents(name: &str) -> impl Iterator<Item = &str> {
+    name.match_indices('/').map(|(end, _)| &name[..end])
 }
 
 fn report_leftovers(error: &Error) {

@@ -75,6 +75,11 @@ impl DirectoryUpload<'_> {
         );
         let may_replace = plan.may_replace();
         let cleanup = Cleanup::prepare(store, self.prefix, plan, self.options).await;
+        // A file that cannot be read fails the upload, which must then delete nothing.
+        if self.deletes && errors.is_empty() && matches!(store, Store::Buckets(_)) {
+            let names = files.iter().map(|file| file.name()).collect();
+            cleanup.delete_conflicts(&names).await?;
+        }
         let size = files.iter().map(|file| file.size).sum();
         let progress = Progress::new(format!("put {}", self.prefix), Some(size), self.quiet);
         let started = Instant::now();
