@@ -23,6 +23,7 @@ pub(super) struct Content {
     failing_origins: Vec<(String, String)>,
     /// The name and the error of each pin that is incomplete.
     failing_pins: Vec<(String, String)>,
+    is_store_failing: bool,
     lost_objects: u64,
     /// The names of nodes.
     failing_disks: Vec<String>,
@@ -80,6 +81,7 @@ impl Content {
             failure: None,
             failing_origins: info.lines().filter_map(failing_origin).collect(),
             failing_pins: Vec::new(),
+            is_store_failing: field("store_status") == Some("err"),
             lost_objects: number("lost_keys"),
             failing_disks: (disks.flat_map(|names| names.split(',')))
                 .map(str::to_owned)
@@ -102,7 +104,7 @@ impl Content {
             capacity: report.pinnable_bytes.unwrap_or(0),
             read_bytes: origins.read_bytes(),
             fetched_bytes: origins.fetched_bytes,
-            // The checks of a cluster have their own finding for origins.
+            // The checks of a cluster have their own findings for origins and the store.
             ..Self::default()
         }
     }
@@ -121,6 +123,13 @@ impl Content {
         }
         for (keys, error) in &self.failing_origins {
             findings.push(Finding::failing_origin(keys, error));
+        }
+        if self.is_store_failing {
+            findings.push(Finding::bad(
+                &format!("backing store of {subject}"),
+                "its requests fail, so parked values cannot be read, and backed-up ones cannot be changed",
+                "see the error on the status page, and do not restart the proxies until the store is back",
+            ));
         }
         for (name, error) in self.failing_pins.iter().take(MAX_PINS) {
             let subject = format!("pin {} of {subject}", name.escape_debug());
@@ -199,6 +208,12 @@ mod tests {
             subjects("lost_keys:2\r\nfailing_disks:disk-0,disk-3\r\n"),
             ["disks of c", "losses of c"]
         );
+    }
+
+    #[test]
+    fn failing_store_is_found() {
+        assert_eq!(subjects("store_status:ok\r\n"), [""; 0]);
+        assert_eq!(subjects("store_status:err\r\n"), ["backing store of c"]);
     }
 
     #[test]
