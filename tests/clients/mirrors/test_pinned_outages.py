@@ -8,6 +8,9 @@ from .cache import Cache, mirror_of
 from .case import Case, together
 from .clients import bearer, fetch, take_files
 from .hub import MIB, Hub, error, random_model
+from .images import Image
+from .registry import Registry
+from .server import Reply
 from .system import LOCAL, until
 
 # Every read finds the time to live over, as it does late in an outage.
@@ -148,6 +151,33 @@ class Buckets(Outages):
 
 
 class Mirrors(Outages):
+    def test_a_pin_recovers_from_a_short_refusal(self):
+        hub, files = Hub(self.sandbox), model("refused")
+        hub.add("acme/open", files)
+        cache = self.start(*mirror_of("huggingface", hub, "auth-ttl=1s"), ONE_ROUND).wake()
+        cache.warm("--pin", "hf://acme/open")
+        time.sleep(1.1)
+        hub.intercept = lambda _: error(403, None, "Try again later")
+        self.assertEqual(fetch(cache.url, "/acme/open/resolve/main/config.json").status, 403)
+        hub.intercept = lambda _: None
+        # A repeated request starts the pin's next round.
+        cache.warm("--pin", "hf://acme/open")
+        time.sleep(1.1)
+        with hub.down():
+            self.assert_same(self.load("hf://acme/open"), files)
+
+    def test_a_registry_may_forbid_the_list_of_tags(self):
+        registry = Registry(self.sandbox)
+        image = registry.push("team/app", Image("tags", [10]))
+        registry.intercept = lambda request: request.path.endswith("/tags/list") and Reply(403)
+        cache = self.start(*mirror_of("oci", registry, "auth-ttl=1s"), ONE_ROUND).wake()
+        cache.warm("--pin", "oci://team/app")
+        self.assertEqual(fetch(cache.url, "/v2/team/app/tags/list").status, 403)
+        time.sleep(1.1)
+        with registry.down():
+            for digest, content in image.blobs.items():
+                self.assertEqual(fetch(cache.url, f"/v2/team/app/blobs/{digest}").body, content)
+
     def test_metadata_outlasts_a_full_pool_and_a_policy(self):
         hub, files = Hub(self.sandbox), model("pinned")
         for name in ("whole", "pattern"):

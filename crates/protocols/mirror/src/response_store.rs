@@ -107,14 +107,15 @@ impl ResponseStore {
         name: &str,
         is_fresh: impl Fn(&MetadataResponse) -> bool,
     ) -> Option<Arc<MetadataResponse>> {
-        let denial = self.storage.copy(&self.denial_key(caller));
-        let is_usable =
-            |it: &MetadataResponse| is_fresh(it) && is_still_public(it, denial.as_deref());
-        let key = self.key(caller, name);
-        self.storage
-            .get_unless(&key, is_usable)
-            .await
-            .filter(|it| is_usable(it))
+        if let Some(copy) = self.public_copy(caller, name).filter(|it| is_fresh(it)) {
+            return Some(copy);
+        }
+        let (key, denial_key) = (self.key(caller, name), self.denial_key(caller));
+        let stored = self.storage.get(&key, Need::Optional).await.ok()?;
+        let stored = stored.filter(|it| is_fresh(it))?;
+        // Another process may have withdrawn it. A pin would then keep it for a day, although no outage may use it.
+        let denial = self.storage.get(&denial_key, Need::Optional).await.ok()?;
+        is_still_public(&stored, denial.as_deref()).then_some(stored)
     }
 
     /// Returns the last refusal that any process has seen for the caller's repository.
