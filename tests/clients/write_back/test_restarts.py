@@ -1,6 +1,7 @@
 """What becomes of a backlog when processes stop."""
 
 import os
+import signal
 
 from mirrors.cache import Cache
 from mirrors.clients import fetch
@@ -108,6 +109,25 @@ class Stops(BacklogCase):
         cache.process.terminate()
         until(lambda: cache.logged().count("final_flush_progress") > 3, "the usual grace period is over")
         self.origin.fault = ""
+        self.assertEqual(cache.process.wait(WAIT_TIMEOUT), 0)
+        self.assert_origin_has(OBJECTS)
+
+    def test_up_waits_for_a_leader_to_flush(self) -> None:
+        flags = ["--proxies", "2", "--bucket", f"ckpt={self.origin.url},write=back,survive=nodes"]
+        cache = Cache(self.sandbox, flags, **KEYS)
+        self.log, self.s3 = cache.log, client(cache.s3)
+        cache.roles()
+        self.write_backlog()
+        pids = [proxy["pid"] for proxy in cache.proxies()]
+        try:
+            for pid in pids:
+                os.kill(pid, signal.SIGSTOP)
+            cache.process.terminate()
+            until(lambda: "final_flush_awaits_leader" in cache.logged(), "the usual time for a failover is over")
+        finally:
+            self.origin.fault = ""
+            for pid in pids:
+                os.kill(pid, signal.SIGCONT)
         self.assertEqual(cache.process.wait(WAIT_TIMEOUT), 0)
         self.assert_origin_has(OBJECTS)
 
