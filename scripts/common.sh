@@ -21,6 +21,8 @@ PYTEST=pytest==9.2.0
 export VERSION FEATURES MATURIN PYTEST
 # The Python package's native module uses the stable ABI, and does not link to libpython.
 export PYO3_BUILD_EXTENSION_MODULE=1
+# Some environments set a timeout of decades, which overflows in the HTTP client of huggingface_hub.
+export HF_HUB_ETAG_TIMEOUT=300
 
 step() { printf '\n== %s (%ss)\n' "$*" "$SECONDS"; }
 
