@@ -3,7 +3,7 @@
 #     docker build -f docker/csi.Dockerfile -t dev.local/infinicache-csi:0.6.0 .
 #
 # Both base images must have the same C library. Pin them by digest for a reproducible build.
-ARG RUST_IMAGE=docker.io/library/rust:1.95-bookworm
+ARG RUST_IMAGE=docker.io/library/rust:1.100-bookworm
 ARG RUNTIME_IMAGE=gcr.io/distroless/cc-debian12:nonroot
 
 FROM ${RUST_IMAGE} AS build

@@ -4,7 +4,7 @@
 #
 # Both base images must have the same C library. The builder needs make, for jemalloc. Pin them by
 # digest for a reproducible build.
-ARG RUST_IMAGE=docker.io/library/rust:1.95-bookworm
+ARG RUST_IMAGE=docker.io/library/rust:1.100-bookworm
 ARG RUNTIME_IMAGE=gcr.io/distroless/cc-debian12:nonroot
 
 FROM ${RUST_IMAGE} AS build

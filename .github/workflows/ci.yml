@@ -26,7 +26,7 @@ jobs:
           - scripts/lint default-features
     container:
       # Debian 12 has the Redis version that tests compare with.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # buildah mounts file systems, and tests leave killed processes to be reaped.
       options: --privileged --init
     steps:
@@ -53,13 +53,13 @@ jobs:
       - uses: actions/checkout@v7
       # Use the same base images as users.
       - run: >-
-          sudo RUST_IMAGE=docker.io/library/rust:1.95-bookworm RUNTIME_IMAGE=gcr.io/distroless/cc-debian12:nonroot
+          sudo RUST_IMAGE=docker.io/library/rust:1.100-bookworm RUNTIME_IMAGE=gcr.io/distroless/cc-debian12:nonroot
           COMPOSE="docker compose" scripts/check-images
 
   install:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     steps:
       - uses: actions/checkout@v7
         with:

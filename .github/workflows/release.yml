@@ -29,7 +29,7 @@ jobs:
       matrix:
         name: ${{ fromJSON(needs.parts.outputs.names) }}
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # buildah and the soak test mount file systems, and tests leave killed processes to be reaped.
       options: --privileged --init --shm-size 8g
     steps:
@@ -72,7 +72,7 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 180
     # Linked against the runner's newer C library, the programs would not start on the systems below.
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     steps:
       - uses: actions/checkout@v7
       - run: git config --global --add safe.directory "$PWD"

@@ -171,6 +171,7 @@ impl Drop for Api {
 }
 
 /// Returns a TLS acceptor whose certificate is signed by the test CA.
+#[allow(deprecated, reason = "the programs under test use this provider too")]
 fn tls() -> TlsAcceptor {
     let certificate = CertificateDer::from_pem_slice(include_bytes!("tls/server.crt")).unwrap();
     let key = PrivateKeyDer::from_pem_slice(include_bytes!("tls/server.key")).unwrap();

@@ -3,11 +3,11 @@
 //! Only the programs' entry points may use it. It is a crate of its own so that every allocation runs
 //! optimized code even if the program's crate is unoptimized, and so that no library waits for
 //! jemalloc's slow build.
-#![forbid(unsafe_code)]
+#![deny(unsafe_code)]
 
 use std::time::Duration;
 
-use tikv_jemalloc_ctl::{Access, AsName, Mib, background_thread};
+use tikv_jemalloc_ctl::{Access, Mib, Name, Result, arenas::narenas, background_thread};
 use tracing::warn;
 
 /// Unit buffers are allocated and freed constantly. jemalloc reuses them without page faults, and gives
@@ -29,24 +29,32 @@ pub fn enable_decay() {
     }
 }
 
-fn decay_after(time: Duration) -> tikv_jemalloc_ctl::Result<()> {
+fn decay_after(time: Duration) -> Result<()> {
     let time = time.as_millis() as isize;
-    b"arenas.dirty_decay_ms\0".name().write(time)?;
+    decay_setting(None)?.write(time)?;
     // That only sets the default for new arenas. Existing ones, up to one per thread, need it too.
-    let arenas: u32 = b"arenas.narenas\0".name().read()?;
-    let mut decay: Mib<[usize; 3]> = b"arena.0.dirty_decay_ms\0".name().mib()?;
-    for arena in 0..arenas as usize {
-        decay[1] = arena;
+    for arena in 0..narenas::read()? {
         // Fails for arenas that do not exist yet, which will use the default.
-        let _ = decay.write(time);
+        let _ = decay_setting(Some(arena))?.write(time);
     }
     Ok(())
 }
 
+/// Returns the setting for the decay time of an `arena` in milliseconds, or for that of new arenas.
+#[allow(unsafe_code, reason = "the library has no safe name for this setting")]
+fn decay_setting(arena: Option<u32>) -> Result<Mib<isize>> {
+    let scope = arena.map_or("arenas".into(), |arena| format!("arena.{arena}"));
+    let name = format!("{scope}.dirty_decay_ms\0");
+    // SAFETY: jemalloc defines both settings as `ssize_t`, and checks each value that is written.
+    unsafe { Name::<isize>::new(name.as_bytes()) }?.mib()
+}
+
 /// Returns the page size that the allocator was built for, in bytes. It may exceed the kernel's.
+#[allow(unsafe_code, reason = "the library has no safe name for this setting")]
 pub fn page_bytes() -> Option<u64> {
-    let bytes: usize = b"arenas.page\0".name().read().ok()?;
-    Some(bytes as u64)
+    // SAFETY: jemalloc defines this setting as a `size_t` that can only be read.
+    let name = unsafe { Name::<usize>::from_c_str(c"arenas.page") };
+    Some(name.ok()?.read().ok()? as u64)
 }
 
 #[cfg(test)]
@@ -56,9 +64,8 @@ mod tests {
     #[test]
     fn decay_time_is_applied_to_all_arenas() {
         decay_after(Duration::from_millis(1234)).unwrap();
-        for name in [&b"arenas.dirty_decay_ms\0"[..], b"arena.0.dirty_decay_ms\0"] {
-            let time: isize = name.name().read().unwrap();
-            assert_eq!(time, 1234);
+        for arena in [None, Some(0)] {
+            assert_eq!(decay_setting(arena).unwrap().read().unwrap(), 1234);
         }
         background_thread::write(true).unwrap();
     }

@@ -100,7 +100,7 @@ impl ClientSlot {
         request.is_some_and(|it| it.accepted.contains(&self.accepted) && idle >= it.idle)
             && is_stateless()
             && permits
-                .fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1))
+                .try_update(Relaxed, Relaxed, |left| left.checked_sub(1))
                 .is_ok()
     }
 }

@@ -68,11 +68,7 @@ impl Pipes {
             return Some(pipe);
         }
         let count_down = |left: u32| left.checked_sub(1);
-        if self
-            .pause
-            .fetch_update(Relaxed, Relaxed, count_down)
-            .is_ok()
-        {
+        if self.pause.try_update(Relaxed, Relaxed, count_down).is_ok() {
             return None;
         }
         let pause = |error: &io::Error| {

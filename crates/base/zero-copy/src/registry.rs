@@ -67,7 +67,7 @@ pub(crate) fn share(slice: &[u8]) -> Option<(usize, &[u8])> {
     let (&start, region) = regions.range(..addresses.end).next_back()?;
     let overlap = addresses.start.max(start)..addresses.end.min(region.end);
     let count = |left: usize| (left > 0).then(|| left.saturating_sub(overlap.len()));
-    if overlap.is_empty() || region.to_copy.fetch_update(Relaxed, Relaxed, count).is_ok() {
+    if overlap.is_empty() || region.to_copy.try_update(Relaxed, Relaxed, count).is_ok() {
         return None;
     }
     // The lock orders this before the drop, and `slice` borrows from the buffer.

@@ -88,7 +88,7 @@ impl Pattern {
             rest = others;
             let literal = || Token::Class {
                 is_negated: false,
-                ranges: vec![*first..=*first],
+                ranges: vec![RangeInclusive::new(*first, *first)],
             };
             tokens.push(match first {
                 '*' => Token::Star,

@@ -90,7 +90,7 @@ impl Element<'_> {
     /// Returns whether the attribute `name` is `value`.
     pub(crate) fn has_attribute(self, name: &str, value: &str) -> bool {
         let attribute = self.node.tag.try_get_attribute(name).ok().flatten();
-        attribute.is_some_and(|it| it.value == value.as_bytes())
+        attribute.is_some_and(|it| it.value == value)
     }
 
     fn own_text(self) -> Option<String> {
@@ -99,7 +99,7 @@ impl Element<'_> {
 }
 
 fn find<'a>(nodes: &'a [Node<'a>], name: &str) -> impl Iterator<Item = Element<'a>> {
-    let is_match = |node: &Node<'_>| node.tag.name().0 == name.as_bytes() && node.content.is_some();
+    let is_match = move |node: &Node<'_>| node.tag.name().0 == name && node.content.is_some();
     let matches = nodes.iter().enumerate().filter(move |it| is_match(it.1));
     matches.map(|(index, node)| Element {
         node,

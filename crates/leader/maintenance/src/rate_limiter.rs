@@ -50,7 +50,7 @@ impl RateLimiter {
     /// Returns the limiter for one more worker that shares the rate, unless there are `wanted` already.
     pub(crate) fn add_worker(&self, wanted: u64) -> Option<Self> {
         self.workers
-            .fetch_update(Relaxed, Relaxed, |count| {
+            .try_update(Relaxed, Relaxed, |count| {
                 (count < wanted).then_some(count + 1)
             })
             .ok()?;

@@ -285,12 +285,12 @@ impl Registries {
         };
         let mut response = result.unwrap_or_else(|it| error_response(&it, resource));
         let is_named = namespace.is_some() || name.is_empty();
-        let service = Some(registry.namespace()).filter(|_| is_named);
+        let service = is_named.then(|| registry.namespace());
         challenge(
             request,
             &mut response,
             service,
-            Some(given).filter(|_| !name.is_empty()),
+            (!name.is_empty()).then_some(given),
         );
         reply::set(
             &mut response,

@@ -157,7 +157,7 @@ async fn respond(
     } else {
         let reserve = |length: u64| {
             let take = |room: u64| room.checked_sub(length);
-            length <= MAX_INLINE_BYTES && room.fetch_update(Relaxed, Relaxed, take).is_ok()
+            length <= MAX_INLINE_BYTES && room.try_update(Relaxed, Relaxed, take).is_ok()
         };
         let reading = get::object_if(call, MAX_INLINE_BYTES, &reserve);
         reading.boxed().await?

@@ -53,7 +53,7 @@ impl Document {
         while document.records.len() <= limit {
             match reader.read_event().ok()? {
                 Event::Start(element) => {
-                    let name = str::from_utf8(element.local_name().into_inner()).ok()?;
+                    let name = element.local_name().into_inner();
                     match &open[..] {
                         [] if name == root && !is_complete => {}
                         [_] if name == record => document.records.push(Record::default()),
@@ -77,11 +77,11 @@ impl Document {
                     (parent.0.len() < MAX_FIELDS).then_some(())?;
                     parent.0.push((name, std::mem::take(&mut text)));
                 }
-                Event::Text(piece) => text += &piece.decode().ok()?,
-                Event::CData(piece) => text += &piece.decode().ok()?,
+                Event::Text(piece) => text += &piece,
+                Event::CData(piece) => text += &piece,
                 Event::GeneralRef(reference) => match reference.resolve_char_ref().ok()? {
                     Some(character) => text.push(character),
-                    None => text += resolve_xml_entity(&reference.decode().ok()?)?,
+                    None => text += resolve_xml_entity(&reference)?,
                 },
                 Event::Eof => return is_complete.then_some(document),
                 Event::DocType(_) | Event::Empty(_) => return None,

@@ -43,7 +43,7 @@ impl Digest {
         const DIGITS: &[u8; 16] = b"0123456789abcdef";
         let digest = <Sha1 as sha1::Digest>::digest(bytes);
         let mut text = [0; 40];
-        for (digits, byte) in text.chunks_exact_mut(2).zip(digest) {
+        for (digits, byte) in text.as_chunks_mut::<2>().0.iter_mut().zip(digest) {
             digits[0] = DIGITS[usize::from(byte >> 4)];
             digits[1] = DIGITS[usize::from(byte & 15)];
         }

@@ -101,8 +101,8 @@ pub(super) fn parse(text: &str) -> Result<Vec<Field>, ConfigError> {
     }
     let mut events = Parser::new_from_str(text).filter_map(|event| match event {
         Ok((event, span)) => {
-            let is_part =
-                event.is_node() || matches!(event, Event::SequenceEnd | Event::MappingEnd);
+            let is_part = event.is_node()
+                || matches!(event, Event::SequenceEnd { .. } | Event::MappingEnd { .. });
             is_part.then_some(Ok((event, span.start.line())))
         }
         Err(error) => {
@@ -140,28 +140,30 @@ fn next_item(events: &mut Events<'_, '_>, depth: usize) -> Result<Option<Item>, 
         return invalid("YAML tags are not supported: put a value that starts with ! in quotes");
     }
     let value = match event {
-        Event::SequenceEnd | Event::MappingEnd => return Ok(None),
+        Event::SequenceEnd { .. } | Event::MappingEnd { .. } => return Ok(None),
         // The caller replaces invalid UTF-8, which is harmless only in comments.
-        Event::Scalar(text, ..) if text.contains([char::REPLACEMENT_CHARACTER, '\0']) => {
+        Event::Scalar { value: text, .. } if text.contains([char::REPLACEMENT_CHARACTER, '\0']) => {
             return invalid("invalid UTF-8: save the file as UTF-8");
         }
-        Event::Scalar(text, style, ..) => {
-            let is_null =
-                style == ScalarStyle::Plain && matches!(&*text, "~" | "null" | "Null" | "NULL");
+        Event::Scalar {
+            value: text, style, ..
+        } => {
+            let is_null = matches!(style, ScalarStyle::Plain { .. })
+                && matches!(&*text, "~" | "null" | "Null" | "NULL");
             if is_null || text.trim().is_empty() {
                 Value::Empty
             } else {
                 Value::Text(text.into_owned())
             }
         }
-        Event::SequenceStart(..) => {
+        Event::SequenceStart { .. } => {
             let mut items = Vec::new();
             while let Some(item) = next_item(events, depth + 1)? {
                 items.push(item);
             }
             Value::List(items)
         }
-        Event::MappingStart(..) => Value::Table(fields(events, depth + 1)?),
+        Event::MappingStart { .. } => Value::Table(fields(events, depth + 1)?),
         _ => {
             return invalid(
                 "YAML aliases are not supported: put a value that starts with * in quotes",

@@ -326,7 +326,7 @@ impl History {
         use Completion::{Absent, Deleted, Done, Unknown};
         let key = asked.command.key();
         if let Invocation::Set { value, .. } | Invocation::Replace { value, .. } = asked.command {
-            let done = Some(at).filter(|_| answer != Unknown);
+            let done = (answer != Unknown).then_some(at);
             self.written.insert(value, (asked.run, done));
         }
         let is_change = match asked.command {

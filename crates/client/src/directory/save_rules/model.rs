@@ -120,7 +120,7 @@ impl ModelSave {
         let mut changes = vec![put_index(earlier.single_etag.as_ref())];
         match &earlier.folder {
             Folder::Absent if earlier.overwrites_unrecorded => {
-                changes.push(Change::delete([self.path(GUARD)]))
+                changes.push(Change::delete([self.path(GUARD)]));
             }
             Folder::Absent => {}
             // A step of `Trainer` stays in its run, with the new weights.

@@ -66,6 +66,7 @@ impl Authority {
         ("SSL_CERT_FILE", self.1.path().to_str().unwrap())
     }
 
+    #[allow(deprecated, reason = "the origin's client uses this provider too")]
     fn acceptor(&self, host: &str) -> TlsAcceptor {
         let key = KeyPair::generate().unwrap();
         let params = CertificateParams::new([host.to_owned()]).unwrap();
@@ -99,7 +100,7 @@ impl Server {
         };
         let shared = server.clone();
         tokio::spawn(async move {
-            for number in 0.. {
+            for number in 0..usize::MAX {
                 let socket = listener.accept().await.unwrap().0;
                 let (server, tls) = (shared.clone(), tls.clone());
                 tokio::spawn(async move {

@@ -37,7 +37,7 @@ async fn serve(answer: impl Fn(usize, &str) -> Vec<u8> + Send + 'static) -> Stri
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     tokio::spawn(async move {
-        for number in 0.. {
+        for number in 0..usize::MAX {
             let mut socket = BufReader::new(listener.accept().await.unwrap().0);
             let mut request = String::new();
             while socket.read_line(&mut request).await.unwrap_or(0) > 2 {}

@@ -192,7 +192,7 @@ impl MemberMemory {
                 chunks.saturating_sub(1)
             })
         };
-        let _ = self.chunks.fetch_update(Relaxed, Relaxed, change);
+        let _ = self.chunks.try_update(Relaxed, Relaxed, change);
     }
 
     /// Returns whether nothing is placed on it.
@@ -203,5 +203,5 @@ impl MemberMemory {
 
 fn saturating_decrease(counter: &AtomicU64, bytes: u64) {
     let less = |count: u64| Some(count.saturating_sub(bytes));
-    let _ = counter.fetch_update(Relaxed, Relaxed, less);
+    let _ = counter.try_update(Relaxed, Relaxed, less);
 }

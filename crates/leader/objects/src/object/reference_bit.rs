@@ -95,7 +95,7 @@ impl ReferenceBit {
     /// Puts the object before all others in the eviction order, until its next use.
     pub(crate) fn reject(&self) {
         let mirror = |it: u64| (FIRST_ACCEPTED - 1).checked_sub(it.checked_sub(FIRST_STAMP)?);
-        let _ = self.stamp.fetch_update(Relaxed, Relaxed, mirror);
+        let _ = self.stamp.try_update(Relaxed, Relaxed, mirror);
     }
 
     /// Puts the object even before the rejected ones, until its next use. Several such objects keep
@@ -103,7 +103,7 @@ impl ReferenceBit {
     pub fn rank_first(&self) {
         let _ = self
             .stamp
-            .fetch_update(Relaxed, Relaxed, |stamp| stamp.checked_sub(FIRST_STAMP));
+            .try_update(Relaxed, Relaxed, |stamp| stamp.checked_sub(FIRST_STAMP));
     }
 
     /// Returns the stamp of the last use, even if the object has been rejected since.

@@ -86,7 +86,7 @@ impl Residence {
     pub(crate) fn add_read(&self, bytes: u64, size: u64) -> bool {
         let units = (bytes.min(size) * u64::from(READ_UNITS)).div_ceil(size.max(1)) as u16;
         let add = |reads| (reads < POPULAR).then_some(reads + units);
-        let before = self.reads.fetch_update(Relaxed, Relaxed, add);
+        let before = self.reads.try_update(Relaxed, Relaxed, add);
         before.is_ok_and(|reads| reads + units >= POPULAR)
     }
 

@@ -318,7 +318,7 @@ impl Commits {
     fn next_counter(&self) -> u64 {
         let now = self.metadata.now_ms().saturating_mul(1000);
         let next = |last: u64| Some(now.max(last + 1));
-        let last = self.last_counter.fetch_update(Relaxed, Relaxed, next);
+        let last = self.last_counter.try_update(Relaxed, Relaxed, next);
         last.ok()
             .and_then(next)
             .expect("the update never returns None")

@@ -113,7 +113,7 @@ impl Objects {
             .set_attributes(upload.write(), upload.size(), object.attributes())
             .await?;
         stall_point("commit_restored").await;
-        let replaces = Some(object.version()).filter(|_| !fail_point("restore_if_current"));
+        let replaces = (!fail_point("restore_if_current")).then(|| object.version());
         // Lock across all commit attempts. After a delete between two, the first could be recovered.
         let held = self.lock(&[Bytes::copy_from_slice(object.key())]).await;
         // A head and the value that it was copied to share a version. The empty head must not replace

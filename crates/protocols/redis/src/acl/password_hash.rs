@@ -28,8 +28,8 @@ impl PasswordHash {
         if digits.len() != 2 * hash.len() {
             return Err(RuleError::InvalidHash);
         }
-        for (byte, pair) in hash.iter_mut().zip(digits.chunks_exact(2)) {
-            let pair = digit(pair[0]).zip(digit(pair[1]));
+        for (byte, &[high, low]) in hash.iter_mut().zip(digits.as_chunks().0) {
+            let pair = digit(high).zip(digit(low));
             let (high, low) = pair.ok_or(RuleError::InvalidHash)?;
             *byte = high << 4 | low;
         }

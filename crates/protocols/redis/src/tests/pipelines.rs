@@ -185,7 +185,7 @@ async fn reads_from_nodes_do_not_use_event_loops() {
 async fn popular_large_value_is_served_on_an_event_loop_until_it_changes() {
     let server = Running::start().await;
     let mut peer = server.connect().await;
-    for byte in [b'a', b'b'] {
+    for byte in *b"ab" {
         let value = vec![byte; 70_000];
         assert_eq!(peer.ask_args(&[b"SET", b"k", &value]).await, simple("OK"));
         let before = server.event_loop_replies();

@@ -132,7 +132,7 @@ impl Staging {
             Ok(Some((piece, (body, sender, left))))
         };
         let source = mem::replace(body, stream::empty().boxed());
-        let state = (source, Some(sender).filter(|_| length > 0), length);
+        let state = (source, (length > 0).then_some(sender), length);
         *body = stream::try_unfold(state, next).boxed();
         Staged(Some(attempt))
     }

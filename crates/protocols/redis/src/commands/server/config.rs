@@ -89,8 +89,7 @@ pub(crate) fn set(state: &ServerContext, args: &[Bytes]) -> Result<Settings, Err
         return Err(ErrorReply::SYNTAX);
     }
     let mut named: Vec<(&Parameter<'_>, &[Bytes])> = Vec::new();
-    for pair in args.chunks_exact(2) {
-        let (name, value) = (&pair[0], &pair[1]);
+    for pair @ [name, value] in args.as_chunks().0 {
         let is_it = |it: &&Parameter<'_>| name.eq_ignore_ascii_case(it.name.as_bytes());
         let parameter = parameters.iter().find(is_it).ok_or_else(|| {
             let text = "ERR Unknown option or number of arguments for CONFIG SET - ";

@@ -111,8 +111,8 @@ pub(crate) async fn run(keyspace: &Keyspace, name: &str, form: MSetForm, args: &
     let write_options = form.write_options(name, options, keyspace.now())?;
     // If a key is repeated, the last value wins.
     let mut values = HashMap::default();
-    for pair in pairs.chunks_exact(2) {
-        values.insert(key(&pair[0])?.clone(), Pending::Kept(pair[1].clone()));
+    for [name, value] in pairs.as_chunks().0 {
+        values.insert(key(name)?.clone(), Pending::Kept(value.clone()));
     }
     Ok(form.answer(store_all(keyspace, values, write_options).await?))
 }

@@ -27,7 +27,7 @@ pub(super) fn track(presence: &mut Presence, args: &[Bytes]) -> Answer {
     let before = presence.tracking.as_deref().filter(|_| is_on);
     let (clients, prefix) = (&presence.hub.clients, &presence.prefix);
     let exists = |client| clients.redirect_target(client, prefix).is_some();
-    let tracking = Some(Tracking::parse(options, before, exists)?).filter(|_| is_on);
+    let tracking = is_on.then_some(Tracking::parse(options, before, exists)?);
     let target = tracking.as_ref().and_then(|it| clients.get(it.redirect?));
     if let Some(target) = target {
         target.is_redirect_target.store(true, Relaxed);
