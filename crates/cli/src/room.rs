@@ -1,40 +1,62 @@
 //! Compares the size of an upload or a model with what the cache can hold.
 
-use anyhow::{Result, bail};
-use infinicache_client::{Name, inventory::Inventory};
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use infinicache_daemon::ByteSize;
 use infinicache_engine::Error;
+use infinicache_host::{backoff::Backoff, clock};
 use infinicache_policy::kept::RoomAdvice;
 use infinicache_remote::ProxySet;
+use infinicache_wire::pages::LEASE_TIME;
 
-use crate::{connect::Servers, human, inventory, name, origins::Origins};
+use crate::{connect::Servers, human, inventory::Port, key::Key, name, origins::Origins};
 
-/// Checks that the cache still has the `size` bytes of `name` that it has just fetched. It serves a page without caching
-/// it if only pins and recently used values could give way. A caller who may not ask passes.
+/// The number of objects that are checked at once.
+const PARALLEL_CHECKS: usize = 16;
+
+/// Checks that the cache has the `objects` that it has just fetched, which are keys with their sizes. It serves a page
+/// without caching it if only pins and recently used values could give way. A caller who may not ask passes.
 ///
 /// # Errors
 ///
-/// If a part is missing, with both sizes.
-pub async fn check_cached(servers: &Servers, name: &[u8], mut size: u64) -> Result<()> {
-    // Asking costs a scan of the catalog, and a web server's objects have no known size.
-    if size == 0 {
-        return Ok(());
-    }
-    let Ok(Inventory { total, .. }) = inventory::cached(servers, name).await else {
+/// If a part of an object is missing, with both sizes.
+pub async fn check_cached(servers: &Servers, objects: &[(Vec<u8>, u64)]) -> Result<()> {
+    let Ok(port) = Port::open(servers).await else {
         return Ok(());
     };
-    if matches!(Name::parse(name), Ok(Name::Repository(_) | Name::Image(_))) {
-        // A file that several repositories share counts for only one of them.
-        size = size.min(total.bytes);
-    }
-    let cached = total.cached_bytes + total.parked_bytes;
-    if cached < size {
-        bail!(Error::OutOfMemory(format!(
-            "only {} of {} are cached, because other content takes the room: see infinicache cached, or raise the \
-             capacity",
-            human::bytes(cached),
-            human::bytes(size)
-        )));
+    stream::iter(objects)
+        .map(async |(key, size)| {
+            let what = || format!("cannot warm {}", Key::from_bytes(&key[..]));
+            until_cached(&port, key, *size).await.with_context(what)
+        })
+        .buffer_unordered(PARALLEL_CHECKS)
+        .try_collect()
+        .await
+}
+
+/// Waits until all of an object is cached, because the cache stores a page only after it has served it.
+async fn until_cached(port: &Port, key: &[u8], size: u64) -> Result<()> {
+    let mut backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
+    let (mut most, mut grew) = (0, clock::now());
+    while let Ok(inventory) = port.cached_object(key).await {
+        let cached = inventory.total.cached_bytes + inventory.total.parked_bytes;
+        if cached >= size {
+            break;
+        }
+        if cached > most {
+            (most, grew) = (cached, clock::now());
+        }
+        if clock::now() > grew + LEASE_TIME {
+            bail!(Error::OutOfMemory(format!(
+                "only {} of {} are cached; other content may take the room: see infinicache cached, or raise the \
+                 capacity",
+                human::bytes(cached),
+                human::bytes(size)
+            )));
+        }
+        backoff.sleep().await;
     }
     Ok(())
 }

@@ -54,10 +54,11 @@ class Warm(Case):
         flags = [*mirror_of("huggingface", hub), f"--bucket=models=file://{origin}"]
         cache = self.start(*flags, pool="--nodes 4 --data 2 --parity 1 --memory 16MiB").wake()
         cache.warm("--pin", "models/pinned/")
-        for name in "models/late", "hf://acme/late":
-            result = cache.warm(name, check=False)
+        # The pinned file must not count for the selected one.
+        for arguments in ["models/late"], ["models/", "--include", "late/"], ["hf://acme/late"]:
+            result = cache.warm(*arguments, check=False)
             self.assertEqual(result.returncode, 5, result.stdout)
-            self.assertIn("are cached", result.stdout)
+            self.assertIn("other content may take the room", result.stdout)
 
     def test_a_gguf_repository_is_warmed_even_if_the_hub_refuses_its_manifests(self):
         hub = Hub(self.sandbox)

@@ -216,16 +216,15 @@ impl Warm {
 
     /// Like [`Self::warm_prefixes`], through the gateway.
     fn warm_buckets(&self) -> Result<usize> {
-        let mut objects = Vec::new();
-        let mut sizes = Vec::new();
+        let (mut objects, mut sizes) = (Vec::new(), Vec::new());
         self.servers.run_buckets(async |client| {
             for prefix in &self.prefixes {
                 let what = || format!("cannot warm {prefix} in {}", self.servers);
                 let listed = list_bucket(client, prefix).await.with_context(what)?;
-                let listed = self.select(prefix, listed).with_context(what)?;
-                let size = listed.values().map(|(_, object)| object.size).sum();
-                sizes.push((common_name(&listed), size));
-                objects.extend(listed.into_values());
+                for (key, (bucket, object)) in self.select(prefix, listed).with_context(what)? {
+                    sizes.push((key, object.size));
+                    objects.push((bucket, object));
+                }
             }
             let size = objects.iter().map(|(_, object)| object.size).sum();
             let progress = Progress::new("warm".into(), Some(size), self.quiet);
@@ -239,24 +238,14 @@ impl Warm {
                 .run(self.concurrency, fetches)
                 .await?;
             progress.finish();
-            self.check_prefixes(&sizes).await
+            check_cached(&self.servers, &sizes).await
         })?;
         Ok(objects.len())
-    }
-
-    /// Checks that the cache has kept what was fetched. `sizes` has the [name](common_name) and the bytes for each prefix.
-    async fn check_prefixes(&self, sizes: &[(Vec<u8>, u64)]) -> Result<()> {
-        for (prefix, (name, size)) in self.prefixes.iter().zip(sizes) {
-            let checked = check_cached(&self.servers, name, *size).await;
-            checked.with_context(|| format!("cannot warm {prefix} in {}", self.servers))?;
-        }
-        Ok(())
     }
 
     /// Returns the number of objects.
     fn warm_prefixes(&self) -> Result<usize> {
         let mut objects = Objects::new();
-        let mut sizes = Vec::new();
         self.servers.inspect(async |proxies| {
             let room = Room::load(&self.servers, proxies, self.prefixes[0].as_ref()).await;
             for prefix in &self.prefixes {
@@ -264,16 +253,19 @@ impl Warm {
                 let listing = with_retries(async || list(proxies, room.origins(), prefix).await);
                 let listed = listing.await.with_context(what)?;
                 let listed = self.select(prefix, listed).with_context(what)?;
-                let size = listed.values().flatten().sum();
-                room.check_files(Some(prefix.as_ref()), size)
+                room.check_files(Some(prefix.as_ref()), listed.values().flatten().sum())
                     .with_context(what)?;
-                sizes.push((common_name(&listed), size));
                 objects.extend(listed);
             }
             room.check_files(None, objects.values().flatten().sum())
                 .context("cannot warm all of that")
         })?;
         let count = objects.len();
+        // A web server's objects have no known size.
+        let sizes = objects
+            .iter()
+            .filter_map(|(key, size)| Some((key.clone(), (*size)?)));
+        let sizes = Vec::from_iter(sizes);
         let progress = Progress::new("warm".into(), objects.values().copied().sum(), self.quiet);
         let mut unfinished = Vec::new();
         self.servers.inspect(async |proxies| {
@@ -294,7 +286,7 @@ impl Warm {
         self.servers.run_parallel(self.concurrency.jobs, read)?;
         progress.set_files(count, count);
         progress.finish();
-        connect::run_unconnected(async || self.check_prefixes(&sizes).await)?;
+        connect::run_unconnected(async || check_cached(&self.servers, &sizes).await)?;
         Ok(count)
     }
 
@@ -342,18 +334,6 @@ impl Warm {
             .run(self.concurrency, reads)
             .await
     }
-}
-
-/// Returns the only key of `objects`, or the deepest directory that has them all. A prefix need not be either.
-fn common_name<T>(objects: &BTreeMap<Vec<u8>, T>) -> Vec<u8> {
-    let mut keys = objects.keys();
-    let mut name = keys.next().cloned().unwrap_or_default();
-    if let Some(last) = keys.next_back() {
-        let common = name.iter().zip(last).take_while(|(a, b)| a == b).count();
-        let slash = name[..common].iter().rposition(|byte| *byte == b'/');
-        name.truncate(slash.map_or(0, |slash| slash + 1));
-    }
-    name
 }
 
 /// Makes the cache fetch an object of `size` bytes, and returns how many it has in the end. After any failure, a

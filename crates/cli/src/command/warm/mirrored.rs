@@ -9,7 +9,7 @@ use hyper::header::HeaderValue;
 use infinicache_client::{Name, directory::DirectoryOptions};
 use infinicache_engine::Error;
 use infinicache_host::text::unquote;
-use infinicache_mirror::warm::{Artifact, Item, Logins, WarmError};
+use infinicache_mirror::warm::{Artifact, Logins, WarmError};
 
 use crate::{
     connect::{Servers, hub_login},
@@ -19,7 +19,7 @@ use crate::{
     },
     exit::ExitReason,
     progress::Progress,
-    room::{Room, check_cached},
+    room::Room,
 };
 
 /// The flags for models, data sets and images.
@@ -52,7 +52,6 @@ impl Mirrored {
         let warmer = servers.warmer(mirror_url, logins).map_err(invalid)?;
         let options = self.patterns.apply(DirectoryOptions::default());
         let mut items = Vec::new();
-        let mut sizes = Vec::new();
         for artifact in artifacts {
             let what = || format!("cannot warm {artifact} through {}", unquote(mirror_url));
             let listed = warmer.list(artifact, &self.platform).await;
@@ -74,7 +73,6 @@ impl Mirrored {
                     ExitReason::Missing(format!("{}: no file matches", what()))
                 );
             }
-            sizes.push(distinct_size(&listed));
             items.extend(listed);
         }
         let size = items.iter().map(|it| it.size).fold(0, u64::saturating_add);
@@ -82,8 +80,13 @@ impl Mirrored {
             [artifact] => format!("cannot warm {artifact}"),
             _ => "cannot warm all of that".to_owned(),
         };
-        room.check_files(None, distinct_size(&items))
-            .with_context(what)?;
+        // A GGUF file is listed a second time, as a blob with the same content.
+        let has_blobs_twice = items.iter().any(|it| it.name.contains(".gguf"));
+        let distinct = items
+            .iter()
+            .filter(|it| !(has_blobs_twice && it.name.starts_with("sha256:")));
+        let least = distinct.map(|it| it.size).fold(0, u64::saturating_add);
+        room.check_files(None, least).with_context(what)?;
         let progress = Progress::new("warm".into(), Some(size), is_quiet);
         let fetches = items.iter().map(async |item| {
             let shown = Cell::new(0_usize);
@@ -105,29 +108,8 @@ impl Mirrored {
             .run(concurrency, fetches)
             .await?;
         progress.finish();
-        if let Some(servers) = servers.behind_mirror(mirror_url) {
-            for (artifact, size) in artifacts.iter().zip(sizes) {
-                // The cache lists a repository under its name alone.
-                let name = match Name::parse(artifact.to_string()) {
-                    Ok(Name::Repository(model)) => format!("hf://{}", model.full_name()),
-                    _ => artifact.to_string(),
-                };
-                let checked = check_cached(&servers, name.as_bytes(), size).await;
-                checked.with_context(|| format!("cannot warm {artifact}"))?;
-            }
-        }
         Ok(items.len())
     }
-}
-
-/// Returns the bytes that `items` take in the cache.
-fn distinct_size(items: &[Item]) -> u64 {
-    // A GGUF file is listed a second time, as a blob with the same content.
-    let has_blobs_twice = items.iter().any(|it| it.name.contains(".gguf"));
-    let distinct = items
-        .iter()
-        .filter(|it| !(has_blobs_twice && it.name.starts_with("sha256:")));
-    distinct.map(|it| it.size).fold(0, u64::saturating_add)
 }
 
 /// Returns the `Authorization` header for `INFINICACHE_REGISTRY_AUTH`, if that is set. The error does

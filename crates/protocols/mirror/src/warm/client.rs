@@ -43,7 +43,7 @@ pub enum WarmError {
     Invalid(&'static str),
     /// The file was downloaded, but is not in the cache.
     #[error(
-        "the cache did not keep it: it may be too large, or the mirror may lack the pool secret"
+        "the cache did not keep it: it may be too large, other content may take the room, or the mirror may lack the pool secret"
     )]
     NotKept,
 }
