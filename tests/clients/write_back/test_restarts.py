@@ -113,17 +113,25 @@ class Stops(BacklogCase):
         self.assert_origin_has(OBJECTS)
 
     def test_up_waits_for_a_leader_to_flush(self) -> None:
-        flags = ["--proxies", "2", "--bucket", f"ckpt={self.origin.url},write=back,survive=nodes"]
+        self.stop_up_while_frozen(proxies=2)
+
+    def test_up_waits_for_its_only_proxy_to_flush(self) -> None:
+        self.stop_up_while_frozen(proxies=1)
+
+    def stop_up_while_frozen(self, proxies: int) -> None:
+        flags = ["--proxies", str(proxies), "--bucket", f"ckpt={self.origin.url},write=back,survive=nodes"]
         cache = Cache(self.sandbox, flags, **KEYS)
         self.log, self.s3 = cache.log, client(cache.s3)
-        cache.roles()
+        if proxies > 1:
+            cache.roles()
         self.write_backlog()
         pids = [proxy["pid"] for proxy in cache.proxies()]
+        self.assertEqual(len(pids), proxies)
         try:
             for pid in pids:
                 os.kill(pid, signal.SIGSTOP)
             cache.process.terminate()
-            until(lambda: "final_flush_awaits_leader" in cache.logged(), "the usual time for a failover is over")
+            until(lambda: "final_flush_awaits_leader" in cache.logged(), "`up` has noticed it")
         finally:
             self.origin.fault = ""
             for pid in pids:

@@ -85,11 +85,7 @@ async fn back_up(
     if found.is_err()
         && let Some(flush_timeout) = flush_timeout
     {
-        warn!(
-            event = "final_flush_awaits_leader",
-            seconds = flush_timeout.as_secs(),
-            "waiting for a leader to flush the write-back buckets; interrupt again to give up their writes"
-        );
+        warn_awaited_leader(flush_timeout);
         found = time::timeout(flush_timeout, find_leader(proxies)).await;
     }
     let Ok(leader) = found else {
@@ -108,6 +104,14 @@ async fn back_up(
         return false;
     };
     launcher::send(child, Signal::TERM);
+    let giving_up = async {
+        until_unresponsive(admin).await;
+        // It may only be starved of CPU time, and killing it would lose acknowledged writes.
+        if let Some(flush_timeout) = flush_timeout {
+            warn_awaited_leader(flush_timeout);
+            time::sleep(flush_timeout).await;
+        }
+    };
     tokio::select! {
         biased;
         status = child.wait() => {
@@ -118,7 +122,7 @@ async fn back_up(
             return is_success;
         }
         () = time::sleep(timeout.saturating_add(PROXY_GRACE)) => {}
-        () = until_unresponsive(admin) => {}
+        () = giving_up => {}
     }
     interrupt(leader).await
 }
@@ -170,6 +174,14 @@ async fn interrupt(proxy: &mut ProxyProcess) -> bool {
     }
     proxy.stop(Duration::ZERO).await;
     matches!(exited, Ok(Ok(status)) if status.success())
+}
+
+fn warn_awaited_leader(flush_timeout: Duration) {
+    warn!(
+        event = "final_flush_awaits_leader",
+        seconds = flush_timeout.as_secs(),
+        "waiting for a leader to flush the write-back buckets; interrupt again to give up their writes"
+    );
 }
 
 fn warn_unknown_loss() {
