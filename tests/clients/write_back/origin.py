@@ -93,6 +93,8 @@ class Relay(http.server.BaseHTTPRequestHandler):
         if fault == "down" or len(body) < length:
             raise ConnectionAbortedError
         is_write = self.command not in ("GET", "HEAD")
+        if fault == "malformed":
+            return self.reply(400, [("content-length", "0")], b"")
         if is_write and fault == "throttle":
             document = b"<Error><Code>SlowDown</Code></Error>"
             return self.reply(503, [("content-length", str(len(document)))], document)

@@ -62,6 +62,10 @@ class Revalidation(Case):
         self.origin.fault = ""
         self.assertEqual(self.get(KEYS[0]), b"old")
 
+    def test_an_unusable_reply_is_an_outage(self) -> None:
+        self.origin.fault = "malformed"
+        self.assertEqual(self.read_later(KEYS[:1]), [b"old"])
+
     def test_sparse_reads_use_a_clients_listing_and_cause_none(self) -> None:
         self.read_later(KEYS[:10])
         self.assertEqual((self.count("revalidations"), self.count("listings")), (10, 0))

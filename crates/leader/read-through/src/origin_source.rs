@@ -227,8 +227,7 @@ impl OriginSource {
                     && info.size.is_none_or(|it| it == record.size))
             }
             Ok(Revalidation::Unchanged) => Ok(true),
-            Err(OriginError::NotFound) => Ok(false),
-            Err(error) => Err(self.failed(error)),
+            Err(error) => self.confirms_despite(error),
         }
     }
 
@@ -244,9 +243,16 @@ impl OriginSource {
         };
         match self.compare(name, known, true).await {
             Ok((is_current, info)) => Ok(is_current && info.is_none_or(has_attributes)),
-            Err(OriginError::NotFound) => Ok(false),
-            Err(error) => Err(self.failed(error)),
+            Err(error) => self.confirms_despite(error),
         }
+    }
+
+    /// Returns `false` if `error` says that an object may no longer be served, and otherwise the error.
+    fn confirms_despite(&self, error: OriginError) -> Result<bool, PageError> {
+        // A denial is no outage. S3 also answers 403 for a deleted object, unless the cache may list the bucket.
+        let is_withdrawn = matches!(error, OriginError::NotFound | OriginError::Denied(_));
+        let error = self.failed(error);
+        if is_withdrawn { Ok(false) } else { Err(error) }
     }
 
     /// Returns whether `known` is the current version, and the metadata of that version unless the

@@ -158,11 +158,7 @@ fn join_check(cache: &ReadThrough, record: &Arc<OriginRecord>, freshness: Freshn
     let cache = cache.without_locks();
     let (record, running) = (record.clone(), check.clone());
     task::spawn(async move {
-        let result = match is_current(&cache, &record).await {
-            // A refusal is no outage. S3 also answers 403 for a deleted object, unless the cache may list the bucket.
-            Err(PageError::Refused(_)) => Ok(false),
-            result => result,
-        };
+        let result = is_current(&cache, &record).await;
         if let Ok(is_current) = result {
             let _ = running.is_current.set(is_current);
         }
