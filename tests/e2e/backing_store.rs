@@ -307,7 +307,7 @@ async fn store_at_its_limit_prefers_values_to_pages() {
     let [store, files] = ["ranks", "ranks-origin"].map(Scratch::new);
     let (policies, value) = (files.0.join("policies"), Value::new(1, 100_000));
     let origin = format!("files/* origin=file://{}/{{key}}", files.0.display());
-    fs::write(&policies, format!("{origin}\ncold park-after=0s")).unwrap();
+    fs::write(&policies, format!("{origin}\ncold* park-after=0s")).unwrap();
     let cluster = Cluster::start(|up| {
         let up = backing_up(up, store.0.display()).env("INFINICACHE_STORE_MAX_BYTES", 250_000);
         up.env("INFINICACHE_POLICY_FILE", policies.display())
@@ -331,8 +331,45 @@ async fn store_at_its_limit_prefers_values_to_pages() {
 
     // Only the place of the first page's backup gives it this total.
     raw.set("new", &Value::new(2, 120_000)).await;
-    until_proxy_metric(&cluster, "backed_up_bytes", 220_000).await;
+    until_proxy_metric(&cluster, "objects_backed_up_bytes", 220_000).await;
     assert_eq!(raw.ask("EXISTS cold").await, ":1");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn store_at_its_limit_prefers_values_to_pages_that_are_being_read() {
+    let [store, files] = ["read-ranks", "read-ranks-origin"].map(Scratch::new);
+    let (policies, value) = (files.0.join("policies"), Value::new(1, 100_000));
+    let origin = format!("files/* origin=file://{}/{{key}}", files.0.display());
+    fs::write(&policies, format!("{origin}\ncold* park-after=0s")).unwrap();
+    let cluster = Cluster::start(|up| {
+        let up = backing_up(up, store.0.display()).env("INFINICACHE_STORE_MAX_OBJECTS", 5);
+        up.env("INFINICACHE_POLICY_FILE", policies.display())
+    })
+    .await;
+    let mut raw = cluster.raw().await;
+    raw.set("cold", &value).await;
+    until_proxy_metric(&cluster, "objects_parked", 1).await;
+    let read_pages = async || {
+        for name in 0..4 {
+            value_of(&cluster, &format!("files/{name}")).await.unwrap();
+        }
+    };
+    for name in 0..4 {
+        fs::write(files.0.join(name.to_string()), value.bytes()).unwrap();
+    }
+    read_pages().await;
+    until_proxy_metric(&cluster, "objects_backed_up_bytes", 500_000).await;
+    for count in 1..=4 {
+        raw.set(&format!("new-{count}"), &Value::new(2, 110_000))
+            .await;
+        until("the new value has a backup", async || {
+            let bytes = proxy_metric(&cluster, "objects_backed_up_bytes").await;
+            (bytes == 500_000 + count * 10_000).then_some(())
+        })
+        .await;
+        assert_eq!(raw.ask("EXISTS cold").await, ":1");
+        read_pages().await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -45,6 +45,7 @@ pub use crate::{
     log::{Log, StoreUsage},
     metrics::StoreMetrics,
     provider::Provider,
+    reclaim::Ranking,
     replay::Index,
     writer::LogWriter,
 };

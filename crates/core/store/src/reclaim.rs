@@ -30,16 +30,29 @@ const SLOW_INTERVAL: Duration = Duration::from_secs(120);
 /// How often the batch is retried meanwhile.
 const RETRY: Duration = Duration::from_secs(2);
 
+/// Returns the rank of the value with a key. Lower ranks are evicted first, and `None` never is.
+pub type Ranking<'a> = &'a (dyn Fn(&[u8]) -> Option<u8> + Sync);
+
 /// The progress of freeing space to open one log.
-#[derive(Debug, Default)]
-pub(crate) struct Reclaimer {
+pub(crate) struct Reclaimer<'a> {
+    rank: Ranking<'a>,
     has_deleted_garbage: bool,
     evicted: usize,
     evicted_bytes: u64,
     next_eviction: Option<Instant>,
 }
 
-impl Reclaimer {
+impl<'a> Reclaimer<'a> {
+    pub(crate) fn new(rank: Ranking<'a>) -> Self {
+        Self {
+            rank,
+            has_deleted_garbage: false,
+            evicted: 0,
+            evicted_bytes: 0,
+            next_eviction: None,
+        }
+    }
+
     /// Returns whether blobs that the log names may have been deleted.
     pub(crate) fn has_deleted_blobs(&self) -> bool {
         self.has_deleted_garbage
@@ -59,11 +72,14 @@ impl Reclaimer {
         replay.confirm(bucket).await?;
         let mut blobs = list_blobs(bucket).await?;
         let now_ms = replay.index.time_ms.max(clock::unix_ms());
-        let is_live = |it: &&IndexEntry| it.expiry.at_ms == 0 || it.expiry.at_ms > now_ms;
-        let mut live: Vec<&IndexEntry> = replay.index.entries.values().filter(is_live).collect();
-        live.retain(|it| blobs.remove(&it.blob.id()).is_some());
+        let is_live = |it: &IndexEntry| it.expiry.at_ms == 0 || it.expiry.at_ms > now_ms;
+        let mut live = Vec::from_iter(&replay.index.entries);
+        live.retain(|(_, it)| is_live(it) && blobs.remove(&it.blob.id()).is_some());
         if self.has_deleted_garbage {
-            return self.evict_oldest(bucket, live).await;
+            let ranked = live
+                .into_iter()
+                .filter_map(|(key, it)| Some(((self.rank)(key)?, it)));
+            return self.evict_cheapest(bucket, ranked.collect()).await;
         }
         self.has_deleted_garbage = true;
         bucket.delete_unfinished_blobs(u64::MAX).await?;
@@ -73,10 +89,10 @@ impl Reclaimer {
         bucket.delete(blobs.into_values().collect()).await
     }
 
-    async fn evict_oldest(
+    async fn evict_cheapest(
         &mut self,
         bucket: &dyn Bucket,
-        mut live: Vec<&IndexEntry>,
+        mut live: Vec<(u8, &IndexEntry)>,
     ) -> Result<(), StoreError> {
         let is_prompt = self.evicted < PROMPT_VALUES && self.evicted_bytes < PROMPT_BYTES;
         let is_due = self.next_eviction.take().is_some();
@@ -90,20 +106,25 @@ impl Reclaimer {
             self.next_eviction = Some(clock::now() + SLOW_INTERVAL);
             return Ok(());
         }
-        live.sort_unstable_by_key(|it| it.version);
+        live.sort_unstable_by_key(|(rank, it)| (*rank, it.version));
         live.truncate(if is_prompt {
             self.evicted + 1
         } else {
             live.len().div_ceil(8)
         });
-        let (values, bytes) = (live.len(), live.iter().map(|it| it.blob.size).sum::<u64>());
+        let (values, bytes) = (
+            live.len(),
+            live.iter().map(|(_, it)| it.blob.size).sum::<u64>(),
+        );
         warn!(
             event = "store_evicted_to_open",
-            values, bytes, "the backing store is full; evicting the oldest values to open its log"
+            values,
+            bytes,
+            "the backing store is full; evicting copies or the oldest values to open its log"
         );
         self.evicted += values;
         self.evicted_bytes += bytes;
-        let names = live.iter().map(|it| it.blob.name());
+        let names = live.iter().map(|(_, it)| it.blob.name());
         bucket.delete(names.collect()).await
     }
 }

@@ -16,7 +16,7 @@ use crate::{
     compaction,
     error::{FailureStreak, NO_FENCE, StoreError},
     log::{Log, checkpoint_share},
-    reclaim::{Reclaimer, list_blobs},
+    reclaim::{Ranking, Reclaimer, list_blobs},
     replay::{Index, LOG, LogReplay, latest, name},
     reserve::{self, Reserve},
 };
@@ -43,13 +43,14 @@ pub struct LogWriter {
 }
 
 impl LogWriter {
-    /// Reads the log and fences its previous writers, retrying until the store responds.
+    /// Reads the log and fences its previous writers, retrying until the store responds. If the store is full, it evicts
+    /// values by their `rank`.
     ///
     /// # Errors
     ///
     /// Fails if the log is corrupt, or the store does not support conditional writes.
-    pub async fn open(log: &Arc<Log>) -> Result<(Self, Index), StoreError> {
-        let (mut failures, mut reclaimer) = (FailureStreak::default(), Reclaimer::default());
+    pub async fn open(log: &Arc<Log>, rank: Ranking<'_>) -> Result<(Self, Index), StoreError> {
+        let (mut failures, mut reclaimer) = (FailureStreak::default(), Reclaimer::new(rank));
         loop {
             match Self::try_open(log, &mut reclaimer).await {
                 Err(
@@ -64,7 +65,7 @@ impl LogWriter {
 
     async fn try_open(
         log: &Arc<Log>,
-        reclaimer: &mut Reclaimer,
+        reclaimer: &mut Reclaimer<'_>,
     ) -> Result<(Self, Index), StoreError> {
         let (bucket, id) = (
             &*log.bucket,

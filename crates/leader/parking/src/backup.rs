@@ -125,6 +125,7 @@ impl Backups {
         };
         let (cache, pace) = (self.cache.clone(), self.pace.clone());
         let in_progress = self.in_progress.token();
+        let in_flight = limits.begin_backup(size, loss);
         let work = async move {
             match back_up(&cache, &claim.object, backup, &pace).await {
                 Ok(Some(backup)) => {
@@ -143,7 +144,7 @@ impl Backups {
                 // The log itself reports a full store, and rejects such backups for a while.
                 Ok(None) | Err(_) => {}
             }
-            drop(claim);
+            drop((claim, in_flight));
         };
         let mut tasks = self.tasks.lock();
         while tasks.try_join_next().is_some() {}

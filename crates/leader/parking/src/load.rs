@@ -28,7 +28,14 @@ impl Parking {
         let nodes = &self.shared.nodes;
         nodes.membership().until_may_serve().await;
         stall_point("read_log").await;
-        let (writer, index) = match LogWriter::open(log).await {
+        let rank = |key: &[u8]| {
+            let loss = self
+                .objects
+                .retention()
+                .loss_of_key(self.objects.classify(key));
+            (!loss.is_irreplaceable()).then_some(loss as u8)
+        };
+        let (writer, index) = match LogWriter::open(log, &rank).await {
             Ok(opened) => opened,
             Err(error) => {
                 error!(event = "store_log_unusable", %error, "cannot open the backing store's log");

@@ -10,6 +10,7 @@ use std::{
 use infinicache_host::{clock, task};
 use infinicache_objects::{Loss, Object};
 use infinicache_store::{Log, StoreUsage};
+use parking_lot::Mutex;
 use tracing::warn;
 
 use crate::parking::Parking;
@@ -22,6 +23,27 @@ pub(crate) struct StoreLimits {
     limits: StoreUsage,
     /// The cached list of victims and its creation time. Building it visits every object.
     victims: Option<(Instant, Victims)>,
+    /// The backups of copies that are being written.
+    copies_in_flight: Arc<Mutex<StoreUsage>>,
+}
+
+/// Counts the backup of a copy as in flight, until it is dropped.
+pub(crate) struct CopyInFlight {
+    all: Arc<Mutex<StoreUsage>>,
+    size: u64,
+}
+
+impl Drop for CopyInFlight {
+    fn drop(&mut self) {
+        let mut all = self.all.lock();
+        all.objects -= 1;
+        all.bytes -= self.size;
+    }
+}
+
+fn add(usage: &mut StoreUsage, size: u64) {
+    usage.objects += 1;
+    usage.bytes += size;
 }
 
 impl StoreLimits {
@@ -29,7 +51,21 @@ impl StoreLimits {
         Self {
             limits,
             victims: None,
+            copies_in_flight: Arc::default(),
         }
+    }
+
+    /// Records the start of a backup with the rank `loss`. The caller keeps the result until the backup has ended.
+    pub(crate) fn begin_backup(&mut self, size: u64, loss: Loss) -> Option<CopyInFlight> {
+        if !loss.has_other_copy() {
+            return None;
+        }
+        add(&mut self.copies_in_flight.lock(), size);
+        if let Some((_, victims)) = &mut self.victims {
+            add(&mut victims.unlisted_copies, size);
+        }
+        let all = self.copies_in_flight.clone();
+        Some(CopyInFlight { all, size })
     }
 
     /// Removes content from the store until an object of `size` bytes with the rank `loss` fits, and returns whether it
@@ -51,10 +87,14 @@ impl StoreLimits {
         if fits() {
             return true;
         }
-        let dearest = Victim::dearest_for(loss);
+        // No value gives way if copies could, even those that only a later list will have.
+        let dearest_of = |victims: &Victims| match Victim::dearest_for(loss) {
+            Victim::ParkedValue if fits_without(victims.usage_of_copies()) => Victim::BackupOfPin,
+            dearest => dearest,
+        };
         let is_usable = |(listed, victims): &(Instant, Victims)| {
             // Refresh a list that is too short sooner: more values may have been parked since.
-            let divisor = if fits_without(victims.usage(dearest)) {
+            let divisor = if fits_without(victims.usage(dearest_of(victims))) {
                 1
             } else {
                 10
@@ -62,12 +102,13 @@ impl StoreLimits {
             clock::now() < *listed + cache.objects.catalog().sweep_interval() / divisor
         };
         if !self.victims.as_ref().is_some_and(is_usable) {
-            let all = cache.clone();
-            let listed = task::spawn_blocking(move || Victims::of(&all)).await;
+            let (all, in_flight) = (cache.clone(), *self.copies_in_flight.lock());
+            let listed = task::spawn_blocking(move || Victims::of(&all, in_flight)).await;
             self.victims = listed.ok().map(|it| (clock::now(), it));
         }
         while !fits()
             && let Some((_, victims)) = &mut self.victims
+            && let dearest = dearest_of(victims)
             && fits_without(victims.usage(dearest))
             && victims.remove_next(cache, dearest)
         {}
@@ -123,17 +164,20 @@ struct Listed {
     size: u64,
 }
 
-/// The victims of each kind, least recently used last, and their total.
-struct Victims(BTreeMap<Victim, (Vec<Listed>, StoreUsage)>);
+struct Victims {
+    /// The victims of each kind, least recently used last, and their total.
+    kinds: BTreeMap<Victim, (Vec<Listed>, StoreUsage)>,
+    /// At least the copies in the store that `kinds` lacks, because they are newer or have been used since.
+    unlisted_copies: StoreUsage,
+}
 
 impl Victims {
-    fn of(cache: &Parking) -> Self {
+    fn of(cache: &Parking, unlisted_copies: StoreUsage) -> Self {
         let mut kinds: BTreeMap<_, (Vec<_>, StoreUsage)> = BTreeMap::new();
         cache.objects.catalog().for_each(|object| {
             if let Some(kind) = Victim::of(cache, &object) {
                 let (objects, usage) = kinds.entry(kind).or_default();
-                usage.objects += 1;
-                usage.bytes += object.size();
+                add(usage, object.size());
                 objects.push(Listed {
                     object: Arc::downgrade(&object),
                     stamp: object.reference_bit().stamp(),
@@ -144,12 +188,24 @@ impl Victims {
         for (objects, _) in kinds.values_mut() {
             objects.sort_by_key(|listed| Reverse(listed.stamp));
         }
-        Self(kinds)
+        Self {
+            kinds,
+            unlisted_copies,
+        }
+    }
+
+    /// Returns the total of all that can be fetched again, listed or not.
+    fn usage_of_copies(&self) -> StoreUsage {
+        let listed = self.usage(Victim::BackupOfPin);
+        StoreUsage {
+            objects: listed.objects + self.unlisted_copies.objects,
+            bytes: listed.bytes + self.unlisted_copies.bytes,
+        }
     }
 
     /// Returns the total of the kinds up to `dearest`.
     fn usage(&self, dearest: Victim) -> StoreUsage {
-        let usages = || self.0.range(..=dearest).map(|(_, (_, usage))| usage);
+        let usages = || self.kinds.range(..=dearest).map(|(_, (_, usage))| usage);
         StoreUsage {
             objects: usages().map(|usage| usage.objects).sum(),
             bytes: usages().map(|usage| usage.bytes).sum(),
@@ -159,7 +215,7 @@ impl Victims {
     /// Removes the coldest victim of the cheapest kind up to `dearest`, unless it was used or has changed its kind since
     /// it was listed. Returns `false` if there is none.
     fn remove_next(&mut self, cache: &Parking, dearest: Victim) -> bool {
-        for (kind, (objects, usage)) in self.0.range_mut(..=dearest) {
+        for (kind, (objects, usage)) in self.kinds.range_mut(..=dearest) {
             let Some(listed) = objects.pop() else {
                 continue;
             };
@@ -174,6 +230,8 @@ impl Victims {
                 } else {
                     cache.shared.backup_records.withdraw_backup(&object);
                 }
+            } else if *kind != Victim::ParkedValue {
+                add(&mut self.unlisted_copies, listed.size);
             }
             return true;
         }

@@ -87,7 +87,7 @@ impl Bucket for Volume {
 
 async fn open(volume: &Arc<Volume>) -> (Arc<Log>, Index, JoinHandle<()>) {
     let log = Log::new(volume.clone(), &StoreMetrics::default());
-    let (writer, index) = LogWriter::open(&log).await.unwrap();
+    let (writer, index) = LogWriter::open(&log, &|_| Some(0)).await.unwrap();
     let writing = tokio::spawn(writer.run(256, || 77));
     sleep(A_WHILE).await;
     (log, index, writing)
@@ -195,7 +195,7 @@ async fn fenced_writer_of_full_store_settles_nothing() {
     let (fenced, _, writing) = open(&volume).await;
     let backup = back_up(&fenced, 1, 1).await.remove(0);
     let next = Log::new(volume.clone(), &StoreMetrics::default());
-    LogWriter::open(&next).await.unwrap();
+    LogWriter::open(&next, &|_| Some(0)).await.unwrap();
     volume.capacity.store(0, Relaxed);
     backup.withdraw(&[0], version(0));
     writing.await.unwrap();
@@ -216,6 +216,19 @@ async fn open_without_reserve_deletes_garbage_or_oldest_value() {
         volume.fill_without_reserve().await;
         assert_eq!(keys(&open(&volume).await.1), left);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn open_evicts_lowest_rank_and_spares_kept_values() {
+    let volume = Volume::new(u64::MAX);
+    let (log, _, writing) = open(&volume).await;
+    back_up(&log, 3, 1_000).await;
+    writing.abort();
+    volume.fill_without_reserve().await;
+    let log = Log::new(volume.clone(), &StoreMetrics::default());
+    let rank = |key: &[u8]| [None, Some(1), Some(0)][usize::from(key[0])];
+    let (_, index) = LogWriter::open(&log, &rank).await.unwrap();
+    assert_eq!(keys(&index), [0, 1]);
 }
 
 #[tokio::test(start_paused = true)]

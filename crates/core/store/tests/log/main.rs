@@ -27,7 +27,7 @@ async fn open(
     checkpoint_every: u64,
 ) -> Result<(Arc<Log>, Index, JoinHandle<()>), StoreError> {
     let log = Log::new(bucket.clone(), &StoreMetrics::default());
-    let (writer, index) = LogWriter::open(&log).await?;
+    let (writer, index) = LogWriter::open(&log, &|_| Some(0)).await?;
     Ok((
         log,
         index,

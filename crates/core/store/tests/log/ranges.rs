@@ -53,7 +53,7 @@ impl Bucket for Dropping {
 async fn range_takes_one_request_and_resumes_at_the_next_byte() {
     let bucket = Arc::new(Dropping(Provider::in_memory(), Mutex::default()));
     let log = Log::new(bucket.clone(), &StoreMetrics::default());
-    let (writer, _) = LogWriter::open(&log).await.unwrap();
+    let (writer, _) = LogWriter::open(&log, &|_| Some(0)).await.unwrap();
     drop(writer.run(256, || 0));
     let value: Bytes = (0..3_500_000u32).map(|at| (at % 251) as u8).collect();
     let backup = Backup::begin(&log, value.len() as u64).unwrap();

@@ -54,7 +54,7 @@ async fn log_opens_with_one_batch_despite_rate_limit() {
         written: Mutex::default(),
     });
     let log = Log::new(store.clone(), &StoreMetrics::default());
-    let opening = time::timeout(Duration::from_secs(60), LogWriter::open(&log));
+    let opening = time::timeout(Duration::from_secs(60), LogWriter::open(&log, &|_| Some(0)));
     opening.await.expect("the log opens in time").unwrap();
     assert_eq!(store.list("log").await.unwrap().len(), 1);
 }

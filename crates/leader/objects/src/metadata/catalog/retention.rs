@@ -70,8 +70,8 @@ impl Retention {
         }
     }
 
-    /// Like [`Self::base_loss`], for an object with `key` that has bytes of its own.
-    pub(crate) fn loss_of_key(&self, key: ObjectKey<'_>) -> Loss {
+    /// Returns the rank that an object with `key` and bytes of its own has without a backup.
+    pub fn loss_of_key(&self, key: ObjectKey<'_>) -> Loss {
         let has_prefix = |prefix: &Prefix| prefix.strip(Database::key(key.bytes)).is_some();
         let is_of_mirror = Database::of(key.bytes) == Database::MIRRORS;
         match key.role {
