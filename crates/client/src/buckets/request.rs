@@ -109,11 +109,11 @@ impl Request {
             request = request.header("content-length", length);
         }
         if let Some(Token(token)) = &options.token {
-            request = request.header("authorization", format!("Bearer {token}"));
+            request = request.header("authorization", format!("Bearer {token}").into_bytes());
         } else if let Some(AccessKey { id, secret }) = &options.access_key {
             let key = SigningKey::for_day(secret, &time, REGION);
             let value = key.authorization(id, &time, &canonical, UNSIGNED_PAYLOAD.as_bytes());
-            request = request.header("authorization", value);
+            request = request.header("authorization", value.into_bytes());
         }
         request.body(body).map_err(|error| {
             let text = format!("a key, an ETag or metadata cannot be sent in HTTP: {error}");

@@ -128,9 +128,9 @@ impl Store {
                 (IF_MATCH, request.if_match.clone()),
                 (IF_NONE_MATCH, request.if_none_match.clone()),
             ];
-            let headers = headers
-                .into_iter()
-                .filter_map(|(name, value)| Some((name, HeaderValue::try_from(value?).ok()?)));
+            let headers = headers.into_iter().filter_map(|(name, value)| {
+                Some((name, HeaderValue::from_bytes(value?.as_bytes()).ok()?))
+            });
             return bucket.request(method, &name, &[], headers.collect()).await;
         }
         // Parsing drops a slash at either end, which would name another object.

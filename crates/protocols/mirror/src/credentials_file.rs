@@ -82,7 +82,8 @@ pub(crate) fn parse(text: &str, spec: &MirrorSpec) -> Result<HeaderValue, String
             })
         }
     };
-    HeaderValue::try_from(header?).map_err(|_| "the token has invalid characters".to_owned())
+    HeaderValue::from_bytes(header?.as_bytes())
+        .map_err(|_| "the token has invalid characters".to_owned())
 }
 
 /// Returns the text between the quotes if only a comment follows them, or else before the comment.

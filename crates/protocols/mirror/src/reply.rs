@@ -37,7 +37,10 @@ pub(crate) fn empty(status: StatusCode) -> Response {
 
 /// Sets a header, unless `value` is not valid in one.
 pub(crate) fn set(response: &mut Response, name: &str, value: &str) {
-    if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value)) {
+    if let (Ok(name), Ok(value)) = (
+        HeaderName::try_from(name),
+        HeaderValue::from_bytes(value.as_bytes()),
+    ) {
         response.headers_mut().insert(name, value);
     }
 }

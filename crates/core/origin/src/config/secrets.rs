@@ -169,7 +169,7 @@ pub(crate) fn add_headers(text: &str, headers: &mut HeaderMap) -> Result<(), Ori
 }
 
 fn secret_value(text: &str) -> Option<HeaderValue> {
-    let mut value = HeaderValue::from_str(text).ok()?;
+    let mut value = HeaderValue::from_bytes(text.as_bytes()).ok()?;
     value.set_sensitive(true);
     Some(value)
 }
@@ -203,11 +203,11 @@ mod tests {
 
     #[test]
     fn headers_lose_their_comments_and_keep_their_syntax() {
-        let text =
-            "; hub\nX-KEY : 'a#b' # until May\n\n\"X-Other: c\"\nCookie: a=1 ; b=2\nHint: \"d\"\n";
+        let text = "; hub\nX-KEY : 'a#b' # until May\n\n\"X-Other: c\"\nCookie: a=1 ; b=2\nHint: \"d\"\nX-Team: Zürich\n";
         let mut headers = HeaderMap::new();
         add_headers(text, &mut headers).unwrap();
         let values = ["x-key", "x-other", "cookie", "hint"].map(|it| &headers[it]);
         assert_eq!(values, ["a#b", "c", "a=1 ; b=2", "\"d\""]);
+        assert_eq!(headers["x-team"].as_bytes(), "Zürich".as_bytes());
     }
 }

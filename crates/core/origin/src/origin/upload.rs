@@ -288,7 +288,8 @@ fn copying(
     mut request: ForwardRequest,
     source: &CopySource,
 ) -> Result<ForwardRequest, UploadError> {
-    let etag = HeaderValue::try_from(&source.etag).map_err(|_| UploadError::Conflict)?;
+    let etag =
+        HeaderValue::from_bytes(source.etag.as_bytes()).map_err(|_| UploadError::Conflict)?;
     request.headers.insert("x-amz-copy-source-if-match", etag);
     request.copy_source = Some(source.key.to_vec());
     Ok(request)

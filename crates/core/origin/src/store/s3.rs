@@ -64,7 +64,7 @@ impl S3Bucket {
             (None, false) => format!("https://s3.{region}.amazonaws.com/{name}"),
         };
         let header = |(key, name): (&str, &'static str)| {
-            let value = HeaderValue::try_from(get(key)?).ok()?;
+            let value = HeaderValue::from_bytes(get(key)?.as_bytes()).ok()?;
             Some((HeaderName::from_static(name), value))
         };
         Some(Self {
@@ -166,7 +166,7 @@ fn sign(
 }
 
 fn header_value(text: &str) -> Result<HeaderValue, OriginError> {
-    HeaderValue::from_str(text).map_err(|_| {
+    HeaderValue::from_bytes(text.as_bytes()).map_err(|_| {
         OriginError::config("the origin's address or credentials contain a control character")
     })
 }
