@@ -38,6 +38,9 @@ use crate::{
 /// How long after a throttled request the failure of an operation is attributed to throttling.
 const THROTTLING_MEMORY: Duration = Duration::from_secs(3);
 
+/// How long a directory may take to resolve the symbolic links in a path.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// A client for one origin, with its own connections and limits.
 ///
 /// A `key` is the text that replaces `{key}` in the template. One that is not UTF-8, or would leave
@@ -206,6 +209,29 @@ impl Origin {
         known: &ObjectInfo,
     ) -> Result<Revalidation, OriginError> {
         self.record(negotiate::revalidate(&self.client, &self.name(key)?, known).await)
+    }
+
+    /// Returns a text that is equal for all names of one object, in any origin. `None` means that there is no such object.
+    ///
+    /// # Errors
+    ///
+    /// If a directory's file system does not respond.
+    pub async fn address(&self, key: &[u8]) -> Result<Option<String>, OriginError> {
+        let Backend::Directory(directory) = &self.backend else {
+            let url = self
+                .config
+                .template
+                .replace("{key}", &String::from_utf8_lossy(key));
+            return Ok(Some(format!("{:?} {url}", self.config.settings.endpoint)));
+        };
+        let Some(name) = self.naming.name(key) else {
+            return Ok(None);
+        };
+        let path = directory.root.join(name);
+        let resolving = directory.blocking(move || Ok(path.canonicalize().ok()));
+        let resolved = clock::within(RESOLVE_TIMEOUT, resolving).await;
+        let late = || OriginError::Unavailable("its file system does not respond".into());
+        Ok(resolved.ok_or_else(late)??.map(|path| format!("{path:?}")))
     }
 
     /// Returns whether the origin is an object store, whose objects can get another time or other

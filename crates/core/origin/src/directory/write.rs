@@ -264,12 +264,37 @@ fn link_within(root: &Path, name: &str) -> io::Result<Option<PathBuf>> {
         let target = path.canonicalize()?;
         // The directories above the link may be links themselves, to other volumes.
         for parent in above.ancestors().skip(1) {
-            if target.starts_with(root.join(parent).canonicalize()?) {
+            if leads_into(&root.join(parent), &path, &target)? {
                 return Ok(Some(above.into()));
             }
         }
     }
     Ok(None)
+}
+
+/// Returns whether `target`, which `link` resolves to, is below `directory` or below another link in it.
+fn leads_into(directory: &Path, link: &Path, target: &Path) -> io::Result<bool> {
+    if target.starts_with(directory.canonicalize()?) {
+        return Ok(true);
+    }
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        if entry.file_type()?.is_symlink()
+            && !link.starts_with(entry.path())
+            && let Ok(other) = entry.path().canonicalize()
+            && target.starts_with(&other)
+            // Of two links to one directory, the one that the other leads through is its name.
+            && (target != other || !leads_through(&entry.path(), link)?)
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Returns whether the target of the link `from` is the link `to`.
+fn leads_through(from: &Path, to: &Path) -> io::Result<bool> {
+    Ok(from.with_file_name("").join(from.read_link()?) == to)
 }
 
 /// Syncs the directories that exist from `path` up to `root`. Any of them may have been created or

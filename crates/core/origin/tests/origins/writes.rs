@@ -81,6 +81,17 @@ async fn delete_does_not_reach_another_key_through_a_link() {
     put(&origin, "volume/1/f", Always).await.unwrap();
     symlink("1", volume.path().join("latest")).unwrap();
     origin.delete(b"volume/latest/f", Always).await.unwrap_err();
+    let links = [
+        ("relative", "volume/1".into()),
+        ("absolute", volume.path().join("1")),
+    ];
+    for (link, target) in links {
+        symlink(target, directory.path().join(link)).unwrap();
+        let key = format!("{link}/f");
+        origin.delete(key.as_bytes(), Always).await.unwrap_err();
+    }
+    symlink("volume", directory.path().join("alias")).unwrap();
+    origin.delete(b"alias/f", Always).await.unwrap_err();
     for key in ["run/file", "volume/f", "volume/1/f"] {
         origin.delete(key.as_bytes(), Always).await.unwrap();
     }

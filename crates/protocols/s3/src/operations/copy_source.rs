@@ -39,20 +39,21 @@ impl Source {
             .await?;
         let stored_key = bucket.stored_key(&target.key);
         let origin = call.services.buckets.origin(&stored_key);
+        let copy_key = call.stored_key();
+        // A move would then delete the only copy.
+        if copy_key != stored_key
+            && let Some((source, copy)) =
+                origin.as_ref().zip(call.services.buckets.origin(&copy_key))
+            && source.is_same_object(&copy).await?
+        {
+            let message = "The source and the target are two names of one object at the origin";
+            return Err(S3Error::INVALID_REQUEST.because(message));
+        }
         Ok(Self {
             target,
             stored_key,
             origin,
         })
-    }
-
-    /// Returns whether `call` copies it onto itself. A move would then delete its only copy.
-    fn is_target_of(&self, call: &Call) -> bool {
-        let key = call.stored_key();
-        let target = call.services.buckets.origin(&key);
-        let origins = self.origin.as_ref().zip(target.as_ref());
-        self.stored_key == key
-            || origins.is_some_and(|(source, target)| source.is_same_object(target))
     }
 
     /// Returns the name of `object`, which is a result of [`Self::find`].
@@ -122,7 +123,7 @@ pub(crate) fn metadata_of_copy(call: &Call, source: &Source, object: &Object) ->
         .as_deref()
     {
         Some("REPLACE") => Metadata::of(&call.request.headers)?,
-        None | Some("COPY") if source.is_target_of(call) && !is_change => {
+        None | Some("COPY") if source.stored_key == call.stored_key() && !is_change => {
             let message = "Copying an object to itself requires x-amz-metadata-directive: REPLACE";
             return Err(S3Error::INVALID_REQUEST.because(message));
         }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use infinicache_origin::Origin;
+use infinicache_origin::{Origin, OriginError};
 
 /// A key or a prefix of keys at an origin.
 #[derive(Clone)]
@@ -16,16 +16,10 @@ pub(crate) struct OriginKey {
 }
 
 impl OriginKey {
-    /// Returns whether `other` names the same object. It may be in another bucket, whose origin overlaps this one.
-    pub(crate) fn is_same_object(&self, other: &Self) -> bool {
-        let place = |key: &Self| {
-            let config = key.origin.config();
-            let url = config
-                .template
-                .replace("{key}", &String::from_utf8_lossy(&key.name));
-            (config.settings.endpoint.clone(), url)
-        };
-        place(self) == place(other)
+    /// Returns whether `other` names the same object, through an origin that overlaps this one or a symbolic link.
+    pub(crate) async fn is_same_object(&self, other: &Self) -> Result<bool, OriginError> {
+        let address = self.origin.address(&self.name).await?;
+        Ok(address.is_some() && address == other.origin.address(&other.name).await?)
     }
 
     /// Returns the name of `other`, if that has the same origin.
