@@ -12,7 +12,10 @@ use bytes::Bytes;
 use infinicache_cache::ScriptTurn;
 use infinicache_script::{Digest, Script, Stop};
 use parking_lot::{Mutex, MutexGuard};
-use quick_cache::{Weighter, sync::Cache};
+use quick_cache::{
+    DefaultHashBuilder, OptionsBuilder, Weighter,
+    sync::{Cache, DefaultLifecycle},
+};
 use tokio::sync::Semaphore;
 
 use super::{key_use, preserved::PreservedScripts};
@@ -60,8 +63,20 @@ impl Weighter<Digest, (Bytes, ScriptTurn)> for Weight {
 
 impl Default for Scripts {
     fn default() -> Self {
+        // One shard, because a script that is larger than its shard would not be kept.
+        let options = OptionsBuilder::new()
+            .shards(1)
+            .estimated_items_capacity(1_000)
+            .weight_capacity(MEMORY)
+            .build()
+            .expect("all options are set");
         Self {
-            texts: Cache::with_weighter(1_000, MEMORY, Weight),
+            texts: Cache::with_options(
+                options,
+                Weight,
+                DefaultHashBuilder::default(),
+                DefaultLifecycle::default(),
+            ),
             preserved: PreservedScripts::default(),
             running: Mutex::default(),
             slots: Arc::new(Semaphore::new(MAX_CONCURRENT)),
