@@ -14,7 +14,7 @@ use crate::{
     processes::{kill, ports},
     replicas::roles,
     scratch::Scratch,
-    uploads::client::S3,
+    uploads::client::{PART, S3},
     values::Value,
 };
 
@@ -301,11 +301,12 @@ async fn small_values_take_only_a_share_of_the_disks_chunks() {
 
     // A short last part must not stay behind with them, because its whole object would be evicted with it.
     let mut upload = it.s3.create("files/large").await;
-    for size in [5 * MIB, 1_000] {
-        upload.add_part(&Value::new(1, size)).await.unwrap();
+    let value = Value::new(1, PART + 1_000);
+    for _ in 0..2 {
+        upload.add_part(&value).await.unwrap();
     }
     upload.complete().await.unwrap();
-    it.until_at("files", [0, 5 * MIB + 1_000]).await;
+    it.until_at("files", [0, value.size]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use infinicache_resp::{reply::Head, request};
 use tokio::{
     io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader},
-    net::TcpStream,
+    net::TcpSocket,
     time,
 };
 
@@ -32,7 +32,14 @@ impl Raw {
 
     /// Connects, or returns `None` if nothing listens at `address`.
     pub(crate) async fn try_connect(address: SocketAddr) -> Option<Self> {
-        let stream = TcpStream::connect(address).await.ok()?;
+        let socket = match address {
+            SocketAddr::V4(_) => TcpSocket::new_v4(),
+            SocketAddr::V6(_) => TcpSocket::new_v6(),
+        };
+        let socket = socket.unwrap();
+        // Linux would let the buffer grow to 32 MiB, and so take the whole reply that a test means to stall.
+        socket.set_recv_buffer_size(1 << 20).unwrap();
+        let stream = socket.connect(address).await.ok()?;
         stream.set_nodelay(true).unwrap();
         Some(Self::over(stream))
     }

@@ -92,13 +92,19 @@ async fn node_misconfigurations_are_reported() {
 
 #[tokio::test]
 async fn preemptible_node_may_have_a_short_timeout() {
-    let mut preemptible = node(3);
-    let spec = &mut preemptible["spec"]["template"]["spec"];
-    spec["timeoutSeconds"] = json!(10);
-    spec["containers"] =
-        json!([{ "env": [{ "name": "INFINICACHE_PREEMPTIBLE", "value": "true" }] }]);
+    let container = json!({ "env": [{ "name": "INFINICACHE_PREEMPTIBLE", "value": "true" }] });
     let mut cluster = Cluster::healthy();
-    cluster.change(NODES, "/items/3", preemptible);
+    cluster
+        .change(
+            NODES,
+            "/items/3/spec/template/spec/timeoutSeconds",
+            json!(10),
+        )
+        .change(
+            NODES,
+            "/items/3/spec/template/spec/containers",
+            json!([container]),
+        );
     let complaints = cluster.complaints().await;
     assert!(
         !complaints.concat().contains("to evacuate"),
