@@ -10,6 +10,7 @@ import errno
 import glob
 import mmap
 import os
+import re
 import shutil
 import stat
 import tempfile
@@ -37,6 +38,8 @@ OWNER = ".infinicache-path"
 Stamps = dict[str, tuple[int, int]]
 
 _CONCURRENT_FILES = 4
+# The weights from which Trainer resumes, with their indexes and shards.
+_WEIGHTS = re.compile(r"(pytorch_|adapter_)?model(-.*-of-\d+)?\.(safetensors|bin)(\.index\.json)?")
 
 
 def stamps_in(folder: Path) -> Stamps:
@@ -89,6 +92,7 @@ def upload(
         raise FileNotFoundError(errno.ENOENT, "no rank has this checkpoint", str(folder))
     share = [name for at, (name, found) in enumerate(holders.items()) if found[at % len(found)] == ranks.rank]
     share = [name for name in share if name not in stored]
+    sent = [name for name in holders if name not in stored]
     last = set(filter(FolderSave.is_stored_last, share))
 
     # Only the first rank has these.
@@ -98,7 +102,7 @@ def upload(
     def needs_spare() -> bool:
         nonlocal replacement, earlier
         # This must end before the first file is stored, because only the old index knows the old shards.
-        replacement = Replacement(client, directory, holders, keeps_files)
+        replacement = Replacement(client, directory, sent, keeps_files or bool(stored))
         earlier = replacement.earlier(warns=may_exist)
         # Without a manifest, a spare that an interrupted upload has left is the only complete save, and must stay.
         return may_exist and not stored and earlier.may_have_manifest()
@@ -113,7 +117,9 @@ def upload(
 
         def commit() -> None:
             before_commit()
-            apply(client, save.commit(earlier, random_id()))
+            # Another program may have replaced some of the `stored` files, and amended the manifest.
+            committed = FolderSave(directory, sent) if stored and earlier.has_manifest() else save
+            apply(client, committed.commit(earlier, random_id()))
 
         if not stored:
             ranks.once(lambda: apply(client, save.begin()))
@@ -136,7 +142,7 @@ def download(
 ) -> None:
     """Replaces `folder` with these files of one save. After a failure, it is unchanged.
 
-    With `keeps_others`, the folder is a copy of that save, and its further files stay.
+    With `keeps_others`, the folder is a copy of that save, and its further files stay, other than replaced weights.
     """
     folder.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix=".download-", dir=folder.parent) as temporary:
@@ -148,6 +154,8 @@ def download(
         for name in sorted(set(names) - stamps_in(new).keys()):
             raise evicted(directory, name)
         for name in stamps_in(folder).keys() - stamps_in(new).keys() if keeps_others else ():
+            if _WEIGHTS.fullmatch(name):
+                continue
             (new / name).parent.mkdir(parents=True, exist_ok=True)
             try:
                 os.link(folder / name, new / name)

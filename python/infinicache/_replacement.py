@@ -9,7 +9,7 @@ from collections.abc import Collection
 from ._background import Lookup
 from ._client import Client
 from ._model_files import choose
-from ._native import EarlierSave, FolderSave
+from ._native import MANIFEST, EarlierSave, FolderSave
 
 
 class Replacement:
@@ -34,7 +34,14 @@ class Replacement:
             if warns:
                 text = f"the weights of an earlier model in {self._directory} may remain: {error}"
                 warnings.warn(text, stacklevel=6)
-            return EarlierSave.unknown(self._keeps_files)
+            return EarlierSave.unknown(self._keeps_files, self._cached_manifest() if warns else None)
+
+    def _cached_manifest(self) -> bytes | None:
+        """Returns the directory's manifest, which the cache can serve without a listing."""
+        try:
+            return Lookup(lambda: self._client.get(f"{self._directory}/{MANIFEST}")).result()
+        except OSError:
+            return None
 
     def check(self, variant: str | None = None) -> None:
         """Asks the loader what it takes now. Raises FileExistsError if a setting leads it to other weights.

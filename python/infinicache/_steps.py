@@ -17,7 +17,7 @@ from collections.abc import Callable
 from ._background import Lookup
 from ._changes import apply, random_id
 from ._client import Client, directory_pages
-from ._native import delete_step, parse_step, publish_step
+from ._native import MANIFEST, delete_step, kept_files, parse_step, publish_step
 from ._types import ObjectInfo
 
 METADATA = ".metadata"
@@ -116,7 +116,20 @@ class Steps:
         for name in names:
             if name and parse_step(name) is None and self._has(name, self.layout.commit_file):
                 raise OSError(f"the name of the checkpoint {name!r} is not a step such as 10")
+            if name.startswith("checkpoint-") and self.layout.sign and self._has(name, self.layout.sign):
+                raise OSError(f"{name!r} is a plain copy of a checkpoint: resume from a local copy, with a new path")
+        for step in _descending(names):
+            if file := self._foreign_commit(step):
+                raise OSError(f"no step is complete, but {file} belongs to a checkpoint in another layout")
         return None
+
+    def _foreign_commit(self, step: int) -> str | None:
+        """Returns a commit file that is of another format or in a subdirectory, unless the step has a guard."""
+        own = f"{self.directory}/{step}/"
+        if self.layout.guard and self._has(step, self.layout.guard):
+            return None
+        paths = (file.path for file in self.client.list(own) if file.path != own + self.layout.commit_file)
+        return next((path for path in paths if path.endswith((f"/{METADATA}", f"/{MANIFEST}"))), None)
 
     def _has(self, step: int | str, name: str) -> bool:
         return all(self.client.stat_many([f"{self.directory}/{step}/{name}"]))
@@ -128,14 +141,15 @@ class Steps:
             return False
         return not self._has(step, layout.guard) and not self._has(step, layout.commit_file)
 
-    def _commit(self, step: int) -> tuple[str, set[str]] | None:
-        """Returns the directory of the step's commit file and the names in that file, if there is one."""
+    def _paths(self, step: int) -> dict[str, str] | None:
+        """Returns the path of each file that the step's commit file names, if there is one."""
         own = f"{self.directory}/{step}/"
         for directory in [own, own + self.layout.spare] if self.layout.spare else [own]:
             [data] = self.client.get_many([directory + self.layout.commit_file])
             try:
                 if data is not None:
-                    return directory, self.layout.files(data)
+                    kept = {name: own + name for name in kept_files(data)} if directory != own else {}
+                    return kept | {name: directory + name for name in self.layout.files(data)}
             except Exception as error:
                 # It may be a good checkpoint of another PyTorch, so an older one is no substitute.
                 raise OSError(f"cannot parse the metadata of step {step}: {error!r}") from error
@@ -143,14 +157,14 @@ class Steps:
 
     def file_names(self, step: int) -> set[str]:
         """Returns the names that the step's commit file has."""
-        if (commit := self._commit(step)) is None:
+        if (paths := self._paths(step)) is None:
             raise FileNotFoundError(errno.ENOENT, "no such checkpoint", f"{self.directory}/{step}")
-        return commit[1]
+        return set(paths)
 
     def _required_files(self, step: int) -> set[str] | None:
         """Returns the paths that the step's commit file names, if it has one."""
-        commit = self._commit(step)
-        return None if commit is None else {commit[0] + name for name in commit[1]}
+        paths = self._paths(step)
+        return None if paths is None else set(paths.values())
 
     def _is_complete(self, step: int) -> bool:
         if (paths := self._required_files(step)) is None:

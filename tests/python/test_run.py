@@ -85,7 +85,10 @@ def test_interrupted_save_is_not_found_and_deletes_nothing(path: str, name: str)
         assert latest_without_listing(path) == 1
 
 
-@pytest.mark.parametrize("file", ["step-10/.metadata", "010/.metadata", "10/__0.metadata", "10/.metadata"])
+@pytest.mark.parametrize(
+    "file",
+    ["step-10/.metadata", "010/.metadata", "10/__0.metadata", "10/.metadata", "10/a/.metadata", "10/.manifest.json"],
+)
 def test_unknown_layout_or_format_is_no_empty_run(client: Client, path: str, file: str) -> None:
     client.put(f"{path}/{file}", b"")
     with pytest.raises(LatestUnknownError, match="10"):

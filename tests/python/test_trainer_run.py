@@ -139,6 +139,12 @@ def test_run_without_its_manifests_does_not_start_over(client: Client, path: str
         assert Steps(client, path, _folder.LAYOUT).latest() == 1
 
 
+def test_uploaded_output_directory_does_not_start_over(client: Client, path: str, tmp_path: Path) -> None:
+    client.put(f"{path}/checkpoint-2/trainer_state.json", b"{}")
+    with pytest.raises(LatestUnknownError, match="'checkpoint-2' is a plain copy"):
+        new_run(path, tmp_path).start(ALONE)
+
+
 def test_only_the_original_of_a_manifest_requires_its_files(client: Client, path: str, tmp_path: Path) -> None:
     save(tmp_path, 1, "first")
     _folder.upload(client, tmp_path / "checkpoint-1", f"{path}/original", ALONE)

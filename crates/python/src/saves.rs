@@ -55,8 +55,8 @@ pub(crate) struct EarlierSave(pub(crate) rules::EarlierSave);
 #[pymethods]
 impl EarlierSave {
     #[staticmethod]
-    fn unknown(keeps_files: bool) -> Self {
-        Self(rules::EarlierSave::unknown(keeps_files))
+    fn unknown(keeps_files: bool, manifest: Option<&[u8]>) -> Self {
+        Self(rules::EarlierSave::unknown(keeps_files, manifest))
     }
 
     fn rivals(&self) -> Vec<String> {
@@ -65,6 +65,10 @@ impl EarlierSave {
 
     fn may_have_manifest(&self) -> bool {
         self.0.may_have_manifest()
+    }
+
+    fn has_manifest(&self) -> bool {
+        self.0.has_manifest()
     }
 }
 
@@ -161,6 +165,11 @@ fn recorded_files(name: &str, contents: &[u8]) -> PyResult<BTreeSet<String>> {
 }
 
 #[pyfunction]
+fn kept_files(manifest: &[u8]) -> BTreeSet<String> {
+    rules::kept_files(manifest)
+}
+
+#[pyfunction]
 fn is_saved_index(index: &[u8]) -> bool {
     rules::is_saved_index(index)
 }
@@ -211,5 +220,6 @@ pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(publish_step, module)?)?;
     module.add_function(wrap_pyfunction!(published_step, module)?)?;
     module.add_function(wrap_pyfunction!(recorded_files, module)?)?;
+    module.add_function(wrap_pyfunction!(kept_files, module)?)?;
     module.add_function(wrap_pyfunction!(replaces_single_file, module)?)
 }

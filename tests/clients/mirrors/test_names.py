@@ -110,6 +110,38 @@ class Surprises(WithBuckets):
                 self.check(f"{command} {name}", (3, f'the directory "{name}/".*{advice}'))
         self.check("get key --server 127.0.0.1:1", (6, "infinicache up"))
 
+    def test_a_copy_onto_another_name_of_its_source_is_refused(self):
+        origin = write(self.origins["results"], {"run/100/f": b"weights"})
+        (origin / "run/latest").symlink_to("100")
+        self.start_cache(f"--bucket=runs=file://{origin}/run,write=through")
+        source = {"x-amz-copy-source": "results/run/100/f"}
+        for target in "runs/100/f", "results/run/latest/f", "runs/latest/f":
+            begun = fetch(self.cache.s3, f"/{target}?uploads", method="POST").body.decode()
+            part = "?partNumber=1&uploadId=" + re.search("<UploadId>(.*?)<", begun)[1]
+            for query, headers in ("", {}), ("", {"x-amz-metadata-directive": "REPLACE"}), (part, {}):
+                reply = fetch(self.cache.s3, f"/{target}{query}", method="PUT", headers=source | headers)
+                self.assertIn(b"two names of one object", reply.body, (target, query, headers))
+        self.assertEqual(fetch(self.cache.s3, "/runs/200/f", method="PUT", headers=source).status, 200)
+
+    def test_a_file_can_become_an_empty_directory(self):
+        self.start_cache()
+        local = write(self.sandbox.directory(), {"keep": b"x", "logs": b"x"})
+        self.check(f"put s3://ckpt/run {local}")
+        (local / "logs").unlink()
+        (local / "logs").mkdir()
+        self.check(f"put s3://ckpt/run {local} --delete")
+        self.check("flush ckpt --timeout 60s")
+        self.assertTrue((self.origins["ckpt"] / "run/logs").is_dir())
+
+    def test_put_with_delete_keeps_a_manifest_that_loses_only_replaced_weights(self):
+        manifest = json.dumps({"id": "0" * 32, "files": ["model.safetensors", "state"]}).encode()
+        step = write(self.origins["results"] / "1", {".manifest.json": manifest, "model.safetensors": b"", "state": b""})
+        self.start_cache()
+        index = json.dumps({"weight_map": {"weight": "shard.safetensors"}}).encode()
+        files = {"model.safetensors.index.json": index, "shard.safetensors": b"new", "state": b""}
+        self.check(f"put s3://results/1 {write(self.sandbox.directory(), files)} --delete")
+        self.assertEqual(json.loads((step / ".manifest.json").read_bytes())["files"], sorted(files))
+
     def test_commas_separate_patterns(self):
         write(self.origins["models"] / "tiny", FILES)
         self.start_cache()

@@ -146,9 +146,6 @@ impl<'a> Cleanup<'a> {
         let add = |name: &str, bytes: &[u8]| plan.add_stored_file(name, bytes);
         read_files(*store, prefix, &files, add).await?;
         let names = plan.obsolete(&prefix.to_text(), stored, deletion == Deletion::Absent);
-        if names.is_empty() {
-            return Ok(());
-        }
         for (name, contents) in plan.amended_manifests(&names) {
             let key = key_of(prefix, &name);
             let send = async || {

@@ -77,7 +77,9 @@ impl DirectoryUpload<'_> {
         let cleanup = Cleanup::prepare(store, self.prefix, plan, self.options).await;
         // A file that cannot be read fails the upload, which must then delete nothing.
         if self.deletes && errors.is_empty() && matches!(store, Store::Buckets(_)) {
-            let names = files.iter().map(|file| file.name()).collect();
+            let empty = self.tree.directories.iter();
+            let empty = empty.map(|path| String::from_utf8_lossy(path).into_owned());
+            let names = files.iter().map(|file| file.name()).chain(empty).collect();
             cleanup.delete_conflicts(&names).await?;
         }
         let size = files.iter().map(|file| file.size).sum();

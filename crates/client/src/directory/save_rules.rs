@@ -30,7 +30,7 @@ mod steps;
 
 pub use change::Change;
 pub(super) use commit_file::{CommitFile, SaveMetadata, StoredManifest};
-pub use commit_file::{is_saved_index, recorded_files, replaces_single_file};
+pub use commit_file::{is_saved_index, kept_files, recorded_files, replaces_single_file};
 pub use earlier::EarlierSave;
 pub use folder::FolderSave;
 pub use model::ModelSave;

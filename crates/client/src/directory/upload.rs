@@ -214,7 +214,7 @@ impl UploadPlan {
         Vec::from_iter(rivals)
     }
 
-    /// Returns the name and the new contents of each manifest that stays, and names one of the `obsolete` files. Store
+    /// Returns the name and the new contents of each manifest that stays, and names replaced or `obsolete` files. Store
     /// them before the deletion, or the directory would look damaged.
     pub fn amended_manifests(&self, obsolete: &[String]) -> Vec<(String, Vec<u8>)> {
         let obsolete = BTreeSet::from_iter(obsolete.iter().cloned());
@@ -270,21 +270,22 @@ impl UploadPlan {
         let changed = BTreeSet::from_iter(files.iter().flat_map(|name| parents(name)));
         let is_void = |directory: &str| {
             let name = join(directory, MANIFEST);
-            let mut files = self
-                .manifests
-                .get(&name)
-                .into_iter()
-                .flat_map(|it| &it.files);
-            let is_complete =
-                stored.contains(&name) && files.all(|file| stored.contains(&join(directory, file)));
+            let manifest = self.manifests.get(&name);
+            let named = manifest.into_iter().flat_map(|it| &it.files);
+            let named = BTreeSet::from_iter(named.map(|file| join(directory, file)));
+            let is_complete = stored.contains(&name) && named.is_subset(stored);
+            let loses_file = manifest.is_none()
+                || files
+                    .iter()
+                    .any(|file| named.contains(*file) && !replaced.contains(*file));
             let has_model = models.keys().any(|family| family.directory == directory);
-            deletes_all && changed.contains(directory)
+            deletes_all && changed.contains(directory) && loses_file
                 || !is_complete && (has_model || deletes_all && directories.contains(directory))
         };
         let marks = marks
             .into_iter()
             .filter(|name| save_directory(name).is_some_and(is_void));
-        marks.chain(files).cloned().collect()
+        marks.chain(files.iter().copied()).cloned().collect()
     }
 
     /// Returns the weights that `models` replace among the stored files which are `absent` from the upload.

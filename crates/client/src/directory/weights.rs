@@ -1,5 +1,7 @@
 //! Recognizes the names by which a loader finds a model's weights. Only [an index](super::indexes) knows its shards.
 
+use std::collections::BTreeSet;
+
 use super::{save_rules::names::save_of, tree::split};
 
 const SAFETENSORS: &str = "safetensors";
@@ -177,12 +179,21 @@ impl Family {
             ADAPTER => ["model", "pytorch_model"],
             _ => return Vec::new(),
         };
-        let forms = stems.into_iter().zip([SAFETENSORS, PICKLE]);
-        Vec::from_iter(forms.map(|(stem, extension)| Self {
-            stem: stem.to_owned(),
-            extension,
-            ..self.clone()
-        }))
+        let mut families = Vec::new();
+        for (stem, extension) in stems.into_iter().zip([SAFETENSORS, PICKLE]) {
+            // The variant of a model does not apply to its adapter.
+            families.extend(
+                BTreeSet::from([None, self.variant.clone()])
+                    .into_iter()
+                    .map(|variant| Self {
+                        directory: self.directory.clone(),
+                        stem: stem.to_owned(),
+                        variant,
+                        extension,
+                    }),
+            );
+        }
+        families
     }
 
     /// Returns whether `name` has this family's format.

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::names::{INDEX, without_dot};
 use crate::directory::{
     indexes::{Index, without_bom},
-    weights::may_be_weights,
+    replacement::families_in,
+    weights::{EntryPoint, may_be_weights},
 };
 
 /// The entries that a save adds to the metadata of its index, beside those of other programs.
@@ -49,6 +50,9 @@ pub(in crate::directory) struct StoredManifest {
     /// The IDs of the saves whose shards were there before this one. Releases up to 0.5 do not say.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::directory) follows: Option<BTreeSet<String>>,
+    /// In a spare, the files of the earlier save that are part of this one. They stay in the directory itself.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) kept: BTreeSet<String>,
 }
 
 impl StoredManifest {
@@ -63,22 +67,41 @@ impl StoredManifest {
         serde_json::to_vec(self).expect("all keys are strings")
     }
 
-    /// Returns the contents that the manifest needs before `deleted` go, or `None` if it names none of them. The
-    /// weights among the `written` files take their place.
+    /// Returns the contents that the manifest needs before `deleted` go, or `None` if it needs no change. The weights
+    /// among the `written` files take the place of those files, and of any other form of the same model.
     pub(in crate::directory) fn amended(
         &self,
         deleted: &BTreeSet<String>,
         written: &BTreeSet<String>,
     ) -> Option<Vec<u8>> {
-        if self.files.is_disjoint(deleted) {
+        let mut files = remaining_files(&self.files, deleted, written);
+        if files == self.files {
             return None;
         }
-        let mut files = &self.files - deleted;
         files.extend(written.iter().filter(|name| may_be_weights(name)).cloned());
-        let mut amended = self.clone();
-        amended.files = files;
-        Some(amended.encode())
+        let amended = Self {
+            files,
+            ..self.clone()
+        };
+        (amended.files != self.files).then(|| amended.encode())
     }
+}
+
+/// Returns the `files` of a save other than the `deleted` ones, and the entry points of the models that are `written`.
+///
+/// A `.bin` model stays stored beside new safetensors, but must leave the manifest, because `Trainer` would prefer it.
+pub(super) fn remaining_files(
+    files: &BTreeSet<String>,
+    deleted: &BTreeSet<String>,
+    written: &BTreeSet<String>,
+) -> BTreeSet<String> {
+    let families = BTreeSet::from_iter(families_in(written));
+    let is_outdated = |name: &&String| {
+        let forms = EntryPoint::parse(name).map(|entry| entry.family.with_preferred());
+        forms.is_some_and(|forms| forms.iter().any(|family| families.contains(family)))
+    };
+    let remaining = files.difference(deleted).filter(|name| !is_outdated(name));
+    remaining.cloned().collect()
 }
 
 /// Returns the ID of a manifest: 32 lower-case hexadecimal digits.
@@ -138,6 +161,11 @@ pub fn recorded_files(name: &str, bytes: &[u8]) -> Option<BTreeSet<String>> {
         }
         CommitFile::Manifest(manifest) => Some(manifest.files),
     }
+}
+
+/// Returns the further files that the manifest of a spare needs, which are in the directory above it.
+pub fn kept_files(manifest: &[u8]) -> BTreeSet<String> {
+    StoredManifest::parse(manifest).map_or_else(BTreeSet::new, |manifest| manifest.kept)
 }
 
 /// Returns whether a save has written this index, and not another program.

@@ -8,7 +8,7 @@ use infinicache_host::boxed;
 
 use super::{
     change::Change,
-    commit_file::{CommitFile, StoredManifest},
+    commit_file::{CommitFile, StoredManifest, kept_files},
     mark::{Mark, WeightsVersion, place_of},
     names::{GUARD, INDEX, MANIFEST, SINGLE_FILE, SPARE, is_inside, save_of},
 };
@@ -56,15 +56,33 @@ pub(super) enum Folder {
     Absent,
     /// A manifest with all its files, and its metadata.
     Complete(StoredManifest, BTreeMap<String, String>),
-    /// The guard, the manifest and the spare of a save that was interrupted or has lost a file.
-    Incomplete(Vec<String>),
+    /// A save that was interrupted or has lost a file.
+    Incomplete {
+        /// Its guard, its manifest and its spare.
+        leftovers: Vec<String>,
+        /// The files that it was to take over from the save before it.
+        kept: BTreeSet<String>,
+    },
+}
+
+impl Folder {
+    /// Returns the files that the next save can take over.
+    pub(super) fn files(&self) -> Option<&BTreeSet<String>> {
+        match self {
+            Self::Absent => None,
+            Self::Complete(manifest, _) => Some(&manifest.files),
+            Self::Incomplete { kept, .. } => Some(kept),
+        }
+    }
 }
 
 impl EarlierSave {
-    /// Returns what a save must assume if the lookup fails.
-    pub fn unknown(keeps_files: bool) -> Self {
+    /// Returns what a save must assume if the lookup fails. The cache may still serve the `manifest`.
+    pub fn unknown(keeps_files: bool, manifest: Option<&[u8]>) -> Self {
+        let manifest = manifest.and_then(StoredManifest::parse);
         Self {
             keeps_files,
+            folder: manifest.map_or(Folder::Absent, |it| Folder::Complete(it, BTreeMap::new())),
             // No file has this ETag. So if there is a single file, readers refuse the directory until it is deleted.
             single_etag: Some(String::new()),
             ..Self::default()
@@ -227,7 +245,12 @@ impl EarlierSave {
 
     /// Returns whether the directory may have a complete [`FolderSave`](super::FolderSave).
     pub fn may_have_manifest(&self) -> bool {
-        self.saves.is_none() || matches!(self.folder, Folder::Complete(..))
+        self.saves.is_none() || self.has_manifest()
+    }
+
+    /// Returns whether it is known to have one.
+    pub fn has_manifest(&self) -> bool {
+        matches!(self.folder, Folder::Complete(..))
     }
 
     /// Returns the deletion of the replaced files, other than those that `is_deleted` already.
@@ -335,7 +358,15 @@ impl Stored<'_> {
         if !names.iter().any(|name| self.files.contains_key(name)) {
             return Ok(Folder::Absent);
         }
-        names.extend(self.list(ListOptions::default(), SPARE).await?.into_keys());
-        Ok(Folder::Incomplete(names))
+        let spare = self.list(ListOptions::default(), SPARE).await?;
+        let kept = match spare.get(&format!("{SPARE}{MANIFEST}")) {
+            Some(file) => kept_files(&self.read(file).await?.unwrap_or_default()),
+            None => BTreeSet::new(),
+        };
+        names.extend(spare.into_keys());
+        Ok(Folder::Incomplete {
+            leftovers: names,
+            kept: self.stat_all(kept.into_iter()).await?.into_keys().collect(),
+        })
     }
 }

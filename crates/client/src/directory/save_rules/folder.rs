@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     change::Change,
-    commit_file::{StoredManifest, manifest_id},
-    earlier::{EarlierSave, Folder},
+    commit_file::{StoredManifest, manifest_id, remaining_files},
+    earlier::EarlierSave,
     mark,
     names::{GUARD, MANIFEST, SPARE, save_id},
     stage::Stage,
@@ -70,18 +70,20 @@ impl FolderSave {
     pub fn commit(&self, earlier: &EarlierSave, random: u128) -> Vec<Change> {
         let mut changes = Vec::new();
         let mut files = self.names.clone();
+        // A step of `Trainer` keeps its state if a variant or an adapter is saved to it.
+        let kept = earlier.folder.files().filter(|_| earlier.keeps_files);
+        let kept = kept.map(|kept| remaining_files(kept, &earlier.replaced, &files));
+        let mut kept = &kept.unwrap_or_default() - &files;
         if self.target == self.directory {
             // Readers take all files beside a manifest, so the replaced weights must be gone before it appears.
             changes.extend(earlier.delete_replaced(&self.directory, |_| false));
-            // A step of `Trainer` keeps its state if a variant or an adapter is saved to it.
-            if let (Folder::Complete(manifest, _), true) = (&earlier.folder, earlier.keeps_files) {
-                files.extend(&manifest.files - &earlier.replaced);
-            }
+            files.append(&mut kept);
         }
         let manifest = StoredManifest {
             id: manifest_id(random),
             files,
             follows: Some(earlier.saves.clone().unwrap_or_default()),
+            kept,
         };
         let path = self.path(MANIFEST);
         changes.push(Change::Put {

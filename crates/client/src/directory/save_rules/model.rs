@@ -12,7 +12,11 @@ use super::{
     names::{GUARD, INDEX, MANIFEST, SINGLE_FILE, is_inside, save_id, shard_name, without_dot},
 };
 use crate::{
-    directory::{digest::sha256, indexes::StoredIndex},
+    directory::{
+        digest::sha256,
+        indexes::StoredIndex,
+        weights::{EntryPoint, Family},
+    },
     error::{Error, ErrorKind},
 };
 
@@ -127,7 +131,11 @@ impl ModelSave {
             Folder::Complete(manifest, metadata) => {
                 let mut weights = BTreeSet::from_iter(weight_map.values().cloned());
                 weights.insert(INDEX.to_owned());
-                let amended = manifest.amended(&earlier.replaced, &weights);
+                // After a failed lookup, the earlier shards stay stored, but no index names them.
+                let family = EntryPoint::parse(INDEX).map(|index| index.family);
+                let mut outdated = manifest.files.clone();
+                outdated.retain(|name| Family::suggested_by(name) == family);
+                let amended = manifest.amended(&(&earlier.replaced | &outdated), &weights);
                 changes.extend(amended.map(|contents| Change::Put {
                     path: self.path(MANIFEST),
                     contents,
@@ -135,8 +143,8 @@ impl ModelSave {
                 }));
             }
             // Readers would refuse the new model for its sake.
-            Folder::Incomplete(names) => {
-                changes.push(Change::delete(names.iter().map(|name| self.path(name))));
+            Folder::Incomplete { leftovers, .. } => {
+                changes.push(Change::delete(leftovers.iter().map(|name| self.path(name))));
             }
         }
         if earlier.single_etag.is_some() {

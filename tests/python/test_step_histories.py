@@ -1,0 +1,121 @@
+"""Random writes to one step of `Trainer`. After each, a job must resume with the state and the newest weights."""
+
+import json
+import random
+import shutil
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+import safetensors.torch
+import torch
+from harness import Killed, Mortal
+
+import infinicache.safetensors
+from infinicache import Client, _folder, _replacement
+from infinicache._group import Group
+from infinicache._steps import Steps
+from infinicache._trainer_run import TrainerRun
+
+pytestmark = [pytest.mark.usefixtures("patient_saves"), pytest.mark.filterwarnings("ignore::UserWarning")]
+ALONE = Group(None)
+INDEX = "model.safetensors.index.json"
+
+
+def resumed_weight(folder: Path) -> int:
+    """Reads the weights in the order in which `Trainer` looks for them."""
+    if (folder / "model.safetensors").exists():
+        return int(safetensors.torch.load_file(folder / "model.safetensors")["weight"])
+    if (folder / "pytorch_model.bin").exists():
+        return int(torch.load(folder / "pytorch_model.bin")["weight"])
+    shard = json.loads((folder / INDEX).read_bytes())["weight_map"]["weight"]
+    return int(safetensors.torch.load_file(folder / shard)["weight"])
+
+
+class History:
+    def __init__(self, path: str, root: Path, seed: int) -> None:
+        self.path, self.root, self.random = path, root, random.Random(seed)
+        self.weight = 0
+        self.files = {"optimizer.pt", _folder.TRAINER_STATE}
+        self.folder = root / "job/checkpoint-1"
+        self.folder.mkdir(parents=True)
+        if seed % 3 == 1:
+            torch.save(self.tensors(), self.folder / "pytorch_model.bin")
+        elif seed % 3 == 2:
+            shard = "model-00001-of-00001.safetensors"
+            safetensors.torch.save_file(self.tensors(), self.folder / shard)
+            (self.folder / INDEX).write_text(json.dumps({"weight_map": {"weight": shard}}))
+        else:
+            safetensors.torch.save_file(self.tensors(), self.folder / "model.safetensors")
+        for name in sorted(self.files):
+            (self.folder / name).write_text("{}")
+        self.job = self.start("job")
+
+    def tensors(self) -> dict[str, torch.Tensor]:
+        return {"weight": torch.tensor(self.weight)}
+
+    def start(self, disk: str) -> TrainerRun:
+        run = TrainerRun(Steps(Client(), self.path, _folder.LAYOUT), self.root / disk, None)
+        assert run.start(ALONE) == 1
+        assert resumed_weight(run.folder(1)) == self.weight
+        assert self.files <= set(_folder.names_in(run.folder(1)))
+        return run
+
+    def save_model(self) -> None:
+        self.weight += 1
+        infinicache.safetensors.save(f"{self.path}/1", self.tensors())
+
+    def save_model_without_listing(self) -> None:
+        real = _replacement.Lookup
+
+        def fail_once(_: Callable[[], Any]) -> Any:
+            patch.setattr(_replacement, "Lookup", real)
+            return real(lambda: (self.root / "absent").read_bytes())
+
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(_replacement, "Lookup", fail_once)
+            self.save_model()
+
+    def save_variant(self, client: Client | None = None) -> None:
+        (folder := self.root / "variant").mkdir(exist_ok=True)
+        safetensors.torch.save_file({"weight": torch.tensor(-1)}, folder / "model.ema.safetensors")
+        (folder / "config.json").write_text("{}")
+        _folder.upload(client or Client(), folder, f"{self.path}/1", ALONE, variant="ema", keeps_files=True)
+
+    def kill_and_repeat_variant(self) -> None:
+        try:
+            self.save_variant(Mortal(self.random.randrange(14)))
+        except Killed:
+            self.resume_elsewhere()
+            self.save_variant()
+
+    def add_file(self) -> None:
+        self.files.add(name := f"eval-{len(self.files)}.json")
+        (self.folder / name).write_text("{}")
+        self.job.follow(ALONE, [1])
+
+    def restart(self) -> None:
+        self.job = self.start("job")
+        self.job.follow(ALONE)
+
+    def resume_elsewhere(self) -> None:
+        shutil.rmtree(self.root / "elsewhere", ignore_errors=True)
+        self.start("elsewhere")
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_step_keeps_its_state_and_gets_the_newest_weights(path: str, tmp_path: Path, seed: int) -> None:
+    history = History(path, tmp_path, seed)
+    actions = [
+        history.save_model,
+        history.save_model_without_listing,
+        history.save_variant,
+        history.kill_and_repeat_variant,
+        history.add_file,
+        history.restart,
+    ]
+    for action in history.random.choices(actions, k=10):
+        print(action.__name__)
+        action()
+        history.resume_elsewhere()
