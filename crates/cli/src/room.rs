@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::{StreamExt, stream};
 use infinicache_daemon::ByteSize;
 use infinicache_engine::Error;
 use infinicache_host::{backoff::Backoff, clock};
@@ -26,39 +26,40 @@ pub async fn check_cached(servers: &Servers, objects: &[(Vec<u8>, u64)]) -> Resu
     let Ok(port) = Port::open(servers).await else {
         return Ok(());
     };
-    stream::iter(objects)
-        .map(async |(key, size)| {
-            let what = || format!("cannot warm {}", Key::from_bytes(&key[..]));
-            until_cached(&port, key, *size).await.with_context(what)
-        })
-        .buffer_unordered(PARALLEL_CHECKS)
-        .try_collect()
-        .await
-}
-
-/// Waits until all of an object is cached, because the cache stores a page only after it has served it.
-async fn until_cached(port: &Port, key: &[u8], size: u64) -> Result<()> {
-    let mut backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
-    let (mut most, mut grew) = (0, clock::now());
-    while let Ok(inventory) = port.cached_object(key).await {
-        let cached = inventory.total.cached_bytes + inventory.total.parked_bytes;
-        if cached >= size {
-            break;
-        }
-        if cached > most {
-            (most, grew) = (cached, clock::now());
-        }
-        if clock::now() > grew + LEASE_TIME {
-            bail!(Error::OutOfMemory(format!(
+    let mut checks = stream::iter(objects)
+        .map(async |(key, size)| (key, *size, until_cached(&port, key, *size).await))
+        .buffer_unordered(PARALLEL_CHECKS);
+    // The first failed request ends the check, because each could take a whole timeout.
+    while let Some((key, size, Some(cached))) = checks.next().await {
+        if cached < size {
+            return Err(Error::OutOfMemory(format!(
                 "only {} of {} are cached; other content may take the room: see infinicache cached, or raise the \
                  capacity",
                 human::bytes(cached),
                 human::bytes(size)
-            )));
+            )))
+            .with_context(|| format!("cannot warm {}", Key::from_bytes(&key[..])));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the cached bytes of an object once they are `size` or have stopped growing, or `None` if a request fails. The
+/// cache stores a page only after it has served it.
+async fn until_cached(port: &Port, key: &[u8], size: u64) -> Option<u64> {
+    let mut backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
+    let (mut most, mut grew) = (0, clock::now());
+    loop {
+        let total = port.cached_object(key).await.ok()?.total;
+        let cached = total.cached_bytes + total.parked_bytes;
+        if cached > most {
+            (most, grew) = (cached, clock::now());
+        }
+        if cached >= size || clock::now() > grew + LEASE_TIME {
+            return Some(cached);
         }
         backoff.sleep().await;
     }
-    Ok(())
 }
 
 /// The limits on what one cache holds. It has none if they are unknown.
@@ -94,6 +95,11 @@ impl Room {
     /// Returns the policies, which come with the limits.
     pub fn origins(&self) -> &Origins {
         &self.origins
+    }
+
+    /// Returns whether content that is not in this pool may be in a backing store or a further cache.
+    pub fn may_overflow(&self) -> bool {
+        self.may_overflow
     }
 
     fn parse(info: &str, database: u32) -> Self {

@@ -48,6 +48,7 @@ class Warm(Case):
     def test_content_that_finds_no_room_is_a_failure(self):
         hub, origin = Hub(self.sandbox), self.sandbox.directory()
         hub.add("acme/late", random_model("late", 24 * MIB))
+        hub.add("acme/sharded", {f"{number}.safetensors": os.urandom(4 * MIB) for number in range(6)})
         for name in "pinned", "late":
             (origin / name).mkdir()
             (origin / name / "weights").write_bytes(os.urandom(24 * MIB))
@@ -55,7 +56,8 @@ class Warm(Case):
         cache = self.start(*flags, pool="--nodes 4 --data 2 --parity 1 --memory 16MiB").wake()
         cache.warm("--pin", "models/pinned/")
         # The pinned file must not count for the selected one.
-        for arguments in ["models/late"], ["models/", "--include", "late/"], ["hf://acme/late"]:
+        buckets = ["models/late"], ["models/", "--include", "late/"]
+        for arguments in *buckets, ["hf://acme/late"], ["hf://acme/sharded", "--jobs", "1"]:
             result = cache.warm(*arguments, check=False)
             self.assertEqual(result.returncode, 5, result.stdout)
             self.assertIn("other content may take the room", result.stdout)

@@ -343,11 +343,7 @@ impl Warmer {
                     Err(error) => return Err(self.explain(item, error).await),
                 }
             }
-            if response
-                .headers()
-                .get("x-cache")
-                .is_some_and(|it| it == "HIT")
-            {
+            if is_hit(response.headers()) {
                 return Ok(());
             }
             // Pages that passed the cache by, as during a failover, are stored only if they are read again.
@@ -359,6 +355,20 @@ impl Warmer {
             backoff.sleep().await;
         }
         Err(WarmError::NotKept)
+    }
+
+    /// Checks that the cache still has an `item` that it has [fetched](Self::fetch).
+    ///
+    /// # Errors
+    ///
+    /// Fails if the mirror does, or if a part of the item has been evicted.
+    pub async fn check_kept(&self, item: &Item) -> Result<(), WarmError> {
+        let mut headers = HeaderMap::clone(&item.headers);
+        headers.insert(RANGE, HeaderValue::from_static("bytes=0-0"));
+        let response = self.client.get(&item.target, &headers).await?;
+        is_hit(response.headers())
+            .then_some(())
+            .ok_or(WarmError::NotKept)
     }
 
     /// Returns the reason why a download has ended with `error`. The mirror can state one, such as a wrong digest,
@@ -385,4 +395,8 @@ fn is_for(stated: Json<'_>, wanted: &str) -> bool {
     wanted == "all"
         || stated.is_null()
         || fields.all(|(value, name)| stated.get(name).is_string(value))
+}
+
+fn is_hit(headers: &HeaderMap) -> bool {
+    headers.get("x-cache").is_some_and(|it| it == "HIT")
 }

@@ -5,6 +5,7 @@ use std::{cell::Cell, env};
 use anyhow::{Context, Result, ensure};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use clap::Args;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use hyper::header::HeaderValue;
 use infinicache_client::{Name, directory::DirectoryOptions};
 use infinicache_engine::Error;
@@ -108,6 +109,18 @@ impl Mirrored {
             .run(concurrency, fetches)
             .await?;
         progress.finish();
+        // Later files may have evicted earlier ones.
+        if items.len() > 1 && !room.may_overflow() {
+            let checks = stream::iter(items.iter().filter(|it| it.size > 0)).map(async |item| {
+                with_retries(async || warmer.check_kept(item).await.map_err(with_status))
+                    .await
+                    .with_context(|| format!("cannot warm {:?}", item.name))
+            });
+            checks
+                .buffer_unordered(concurrency.jobs)
+                .try_collect::<()>()
+                .await?;
+        }
         Ok(items.len())
     }
 }
