@@ -121,6 +121,10 @@ class Surprises(WithBuckets):
             for query, headers in ("", {}), ("", {"x-amz-metadata-directive": "REPLACE"}), (part, {}):
                 reply = fetch(self.cache.s3, f"/{target}{query}", method="PUT", headers=source | headers)
                 self.assertIn(b"two names of one object", reply.body, (target, query, headers))
+        # The origin does not have a file before its flush.
+        absent = {"x-amz-copy-source": "results/run/100/absent"}
+        for target in "/runs/100/absent", "/runs/latest/absent":
+            self.assertIn(b"two names of one object", fetch(self.cache.s3, target, method="PUT", headers=absent).body)
         self.assertEqual(fetch(self.cache.s3, "/runs/200/f", method="PUT", headers=source).status, 200)
 
     def test_a_file_can_become_an_empty_directory(self):

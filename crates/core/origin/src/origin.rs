@@ -9,6 +9,7 @@ pub(crate) mod write;
 
 use std::{
     fmt,
+    path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -38,8 +39,9 @@ use crate::{
 /// How long after a throttled request the failure of an operation is attributed to throttling.
 const THROTTLING_MEMORY: Duration = Duration::from_secs(3);
 
-/// How long a directory may take to resolve the symbolic links in a path.
-const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a directory may take to resolve the symbolic links in a path. It is short, because a write-back bucket must
+/// accept copies while its origin hangs.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A client for one origin, with its own connections and limits.
 ///
@@ -211,27 +213,25 @@ impl Origin {
         self.record(negotiate::revalidate(&self.client, &self.name(key)?, known).await)
     }
 
-    /// Returns a text that is equal for all names of one object, in any origin. `None` means that there is no such object.
-    ///
-    /// # Errors
-    ///
-    /// If a directory's file system does not respond.
-    pub async fn address(&self, key: &[u8]) -> Result<Option<String>, OriginError> {
+    /// Returns the file of `key` without symbolic links, even if it does not exist yet. Returns `None` unless the origin
+    /// is a directory that responds promptly.
+    pub async fn real_path(&self, key: &[u8]) -> Option<PathBuf> {
         let Backend::Directory(directory) = &self.backend else {
-            let url = self
-                .config
-                .template
-                .replace("{key}", &String::from_utf8_lossy(key));
-            return Ok(Some(format!("{:?} {url}", self.config.settings.endpoint)));
+            return None;
         };
-        let Some(name) = self.naming.name(key) else {
-            return Ok(None);
-        };
-        let path = directory.root.join(name);
-        let resolving = directory.blocking(move || Ok(path.canonicalize().ok()));
-        let resolved = clock::within(RESOLVE_TIMEOUT, resolving).await;
-        let late = || OriginError::Unavailable("its file system does not respond".into());
-        Ok(resolved.ok_or_else(late)??.map(|path| format!("{path:?}")))
+        let path = directory.root.join(self.naming.name(key)?);
+        let resolving = directory.blocking(move || {
+            let resolve = |above: &Path| {
+                Some(
+                    above
+                        .canonicalize()
+                        .ok()?
+                        .join(path.strip_prefix(above).ok()?),
+                )
+            };
+            Ok(path.ancestors().find_map(resolve))
+        });
+        clock::within(RESOLVE_TIMEOUT, resolving).await?.ok()?
     }
 
     /// Returns whether the origin is an object store, whose objects can get another time or other

@@ -153,6 +153,11 @@ impl Writer<'_> {
         condition: WriteCondition,
     ) -> Result<(), WriteError<E>> {
         let (root, name) = (self.directory.root.clone(), name.to_owned());
+        // Before the lock, because this may read large directories.
+        let checked = name.clone();
+        let link = self
+            .blocking(move |root, _| Ok(link_within(root, &checked)))
+            .await?;
         let delete = move || {
             let path = root.join(&name);
             if version_at(&path)?.is_none() {
@@ -160,7 +165,7 @@ impl Writer<'_> {
                 return Ok(sync_directories(&root, &path)?);
             }
             check(&path, &condition)?;
-            if let Some(link) = link_within(&root, &name)? {
+            if let Some(link) = link? {
                 return Err(Failure::Link(link));
             }
             if name.ends_with('/') {

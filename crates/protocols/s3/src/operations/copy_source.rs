@@ -44,7 +44,7 @@ impl Source {
         if copy_key != stored_key
             && let Some((source, copy)) =
                 origin.as_ref().zip(call.services.buckets.origin(&copy_key))
-            && source.is_same_object(&copy).await?
+            && source.is_same_object(&copy).await
         {
             let message = "The source and the target are two names of one object at the origin";
             return Err(S3Error::INVALID_REQUEST.because(message));

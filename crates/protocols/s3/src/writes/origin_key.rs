@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use infinicache_origin::{Origin, OriginError};
+use futures_util::future::join_all;
+use infinicache_origin::Origin;
 
 /// A key or a prefix of keys at an origin.
 #[derive(Clone)]
@@ -17,9 +18,21 @@ pub(crate) struct OriginKey {
 
 impl OriginKey {
     /// Returns whether `other` names the same object, through an origin that overlaps this one or a symbolic link.
-    pub(crate) async fn is_same_object(&self, other: &Self) -> Result<bool, OriginError> {
-        let address = self.origin.address(&self.name).await?;
-        Ok(address.is_some() && address == other.origin.address(&other.name).await?)
+    pub(crate) async fn is_same_object(&self, other: &Self) -> bool {
+        if self.address() == other.address() {
+            return true;
+        }
+        let paths = [self, other].map(|key| key.origin.real_path(&key.name));
+        matches!(&join_all(paths).await[..], [Some(own), Some(other)] if own == other)
+    }
+
+    /// Returns its endpoint and URL.
+    fn address(&self) -> impl PartialEq {
+        let config = self.origin.config();
+        let url = config
+            .template
+            .replace("{key}", &String::from_utf8_lossy(&self.name));
+        (config.settings.endpoint.clone(), url)
     }
 
     /// Returns the name of `other`, if that has the same origin.
