@@ -100,8 +100,8 @@ impl<'a> Reclaimer<'a> {
             error!(
                 event = "store_too_full_to_open",
                 values = live.len(),
-                "the backing store has no space to open its log; free some space, \
-                 or more values will be evicted"
+                "the backing store has no space to open its log; free some space. \
+                 Until then, any values without evict=never go on being evicted"
             );
             self.next_eviction = Some(clock::now() + SLOW_INTERVAL);
             return Ok(());

@@ -11,12 +11,19 @@ use infinicache_host::{clock, task};
 use infinicache_objects::{Loss, Object};
 use infinicache_store::{Log, StoreUsage};
 use parking_lot::Mutex;
+use tokio::time;
 use tracing::warn;
 
 use crate::parking::Parking;
 
 /// The minimum space that a file uses on a volume, in bytes.
 const BLOCK: u64 = 4096;
+
+/// How much sooner than usual a list of victims is refreshed if it is too short.
+const SHORT_LIST_DIVISOR: u32 = 10;
+
+/// How many lists the backup of a value waits for, if copies that they lack could make room.
+const RELISTINGS: usize = 10;
 
 /// Enforces `--store-max-bytes` and `--store-max-objects`.
 pub(crate) struct StoreLimits {
@@ -77,6 +84,23 @@ impl StoreLimits {
         size: u64,
         loss: Loss,
     ) -> bool {
+        // No backup starts meanwhile, so the copies in flight come to an end.
+        for _ in 0..RELISTINGS {
+            if self.try_make_room(cache, log, size, loss).await {
+                return true;
+            }
+            let has_unlisted =
+                |(_, victims): &(Instant, Victims)| victims.unlisted_copies.objects > 0;
+            if loss.has_other_copy() || !self.victims.as_ref().is_some_and(has_unlisted) {
+                break;
+            }
+            time::sleep(cache.objects.catalog().sweep_interval() / SHORT_LIST_DIVISOR).await;
+        }
+        false
+    }
+
+    /// Like [`Self::make_room`], without waiting for copies that are not listed yet.
+    async fn try_make_room(&mut self, cache: &Parking, log: &Log, size: u64, loss: Loss) -> bool {
         let max = self.limits;
         let fits_without = |evicted: StoreUsage| {
             let usage = log.usage();
@@ -97,7 +121,7 @@ impl StoreLimits {
             let divisor = if fits_without(victims.usage(dearest_of(victims))) {
                 1
             } else {
-                10
+                SHORT_LIST_DIVISOR
             };
             clock::now() < *listed + cache.objects.catalog().sweep_interval() / divisor
         };
@@ -275,7 +299,7 @@ pub(crate) async fn unblock_log(cache: Parking, log: Arc<Log>) {
                 "the backing store has no space for its log; values were removed from it"
             );
             // The writer deletes their blobs and retries meanwhile.
-            tokio::time::sleep(Duration::from_millis(500)).await;
+            time::sleep(Duration::from_millis(500)).await;
         }
     }
 }
