@@ -39,7 +39,7 @@ Stamps = dict[str, tuple[int, int]]
 
 _CONCURRENT_FILES = 4
 # The weights from which Trainer resumes, with their indexes and shards.
-_WEIGHTS = re.compile(r"(pytorch_|adapter_)?model(-.*-of-\d+)?\.(safetensors|bin)(\.index\.json)?")
+WEIGHTS = re.compile(r"(pytorch_|adapter_)?model(-.*-of-\d+)?\.(safetensors|bin)(\.index\.json)?")
 
 
 def stamps_in(folder: Path) -> Stamps:
@@ -154,7 +154,7 @@ def download(
         for name in sorted(set(names) - stamps_in(new).keys()):
             raise evicted(directory, name)
         for name in stamps_in(folder).keys() - stamps_in(new).keys() if keeps_others else ():
-            if _WEIGHTS.fullmatch(name):
+            if _is_replaced(folder, name, names):
                 continue
             (new / name).parent.mkdir(parents=True, exist_ok=True)
             try:
@@ -165,6 +165,14 @@ def download(
         if folder.exists():
             folder.rename(Path(temporary, "old"))
         new.rename(folder)
+
+
+def _is_replaced(folder: Path, name: str, stored: Collection[str]) -> bool:
+    """Returns whether the local file `name` has weights that the `stored` ones have replaced in the bucket."""
+    if not WEIGHTS.fullmatch(name) or (folder / name).stat().st_mtime_ns > (folder / OWNER).stat().st_mtime_ns:
+        return False
+    is_adapter = name.startswith("adapter_")
+    return any(WEIGHTS.fullmatch(other) and other.startswith("adapter_") == is_adapter for other in stored)
 
 
 def writes_for_disk(folder: Path, ranks: Group) -> bool:

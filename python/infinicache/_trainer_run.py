@@ -102,7 +102,8 @@ class TrainerRun:
                     name for name, stamp in _folder.stamps_in(self.folder(step)).items() if stamp != stored.get(name)
                 }
                 if new:
-                    amended[step] = new.isdisjoint(stored)
+                    # On their own, added weights would replace the stored ones.
+                    amended[step] = new.isdisjoint(stored) and not any(map(_folder.WEIGHTS.fullmatch, new))
         return {step: only_adds for step, only_adds in amended.items() if not self._is_of_other_run(step)}
 
     def _local_saves(self, steps: Iterable[int] | None = None) -> dict[int, tuple[int, int]]:

@@ -3,6 +3,7 @@
 import itertools
 import json
 import os
+import time
 from pathlib import Path
 
 import pytest
@@ -83,6 +84,23 @@ def test_files_of_other_callbacks_join_the_checkpoint(client: Client, path: str,
     (run := new_run(path, tmp_path)).start(ALONE)
     run.follow(ALONE)
     assert (tmp_path / "checkpoint-1/late.pt").read_bytes() == client.get(f"{path}/1/late.pt") == b"late"
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+@pytest.mark.parametrize("name", ["pytorch_model.bin", "adapter_model.safetensors"])
+def test_weights_of_other_callbacks_replace_none(
+    client: Client, path: str, tmp_path: Path, name: str, is_killed: bool
+) -> None:
+    (run := new_run(path, tmp_path)).start(ALONE)
+    save(tmp_path, 1, "first")
+    run.follow(ALONE)
+    (export := tmp_path / "checkpoint-1" / name).write_text("export")
+    # The file system's clock may not have moved since the upload.
+    os.utime(export, (time.time() + 1,) * 2)
+    if is_killed:
+        (run := new_run(path, tmp_path)).start(ALONE)
+    run.follow(ALONE)
+    assert client.get_many([f"{path}/1/model.safetensors", f"{path}/1/{name}"]) == [b"first", b"export"]
 
 
 def test_second_kill_keeps_the_spare(path: str, tmp_path: Path) -> None:
