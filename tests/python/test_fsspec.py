@@ -186,7 +186,7 @@ def test_move_between_two_names_of_one_object_is_refused(tmp_path: Path) -> None
     with ports.start(buckets) as full:
         fs = fsspec.filesystem("infinicache", client=full.cache.client())
         fs.pipe_file("team/a", b"only copy")
-        with pytest.raises((OSError, ValueError), match="to itself"):
+        with pytest.raises((OSError, ValueError), match="two names of one object"):
             fs.mv("all/team/a", "team/a")
     assert (tmp_path / "team/a").read_bytes() == b"only copy"
 
