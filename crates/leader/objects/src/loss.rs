@@ -7,7 +7,16 @@ use infinicache_keys::role::Role;
 
 /// The size below which a client's value counts as small on disk. Its chunks then take a far larger share of a disk
 /// node's memory than of its disk.
-const SMALL_VALUE_BYTES: u64 = 64 << 10;
+pub(crate) const SMALL_VALUE_BYTES: u64 = 64 << 10;
+
+/// Returns the length of the value that an object with `role` and `size` stores, or `None` if it stores only a part.
+pub(crate) fn whole_value_size(role: Role, size: u64) -> Option<u64> {
+    let is_part = matches!(
+        role,
+        Role::Extent | Role::Upload | Role::Segment | Role::Staged
+    );
+    (!is_part).then_some(size)
+}
 
 /// What the loss of an object's chunks would cost, cheapest first. [`Objects::loss`](crate::Objects::loss) ranks an object.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -60,15 +69,13 @@ impl Loss {
         self >= Self::NeverEvicted
     }
 
-    /// Returns whether an object of `size` bytes with this rank is a small value of a client. The small files of a model
-    /// are not, because its memory nodes cannot stop until they have moved too. Nor is the short last part of a value,
-    /// because the whole value would be evicted with it.
-    pub(crate) fn is_small_value(self, role: Role, size: u64) -> bool {
-        let is_part = matches!(
-            role,
-            Role::Extent | Role::Upload | Role::Segment | Role::Staged
-        );
-        size < SMALL_VALUE_BYTES && !is_part && !matches!(self, Self::Refetchable | Self::Pinned)
+    /// Returns whether an object with this rank belongs to a small value of a client, given the length of that value.
+    ///
+    /// The small files of a model do not, because its memory nodes cannot stop until they have moved too. Nor does a part
+    /// of a value whose length is still unknown, because a large value would be evicted with its short last part.
+    pub(crate) fn is_small_value(self, value_size: Option<u64>) -> bool {
+        value_size.is_some_and(|size| size < SMALL_VALUE_BYTES)
+            && !matches!(self, Self::Refetchable | Self::Pinned)
     }
 }
 

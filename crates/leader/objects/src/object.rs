@@ -153,6 +153,8 @@ pub struct Extent {
     owners: Mutex<Vec<Weak<Owner>>>,
     /// True if its bytes were sent to an origin while they were stored.
     is_staged: AtomicBool,
+    /// The length of the largest complete value that has listed it, or 0 if there was none.
+    value_size: AtomicU64,
     extents: Arc<Extents>,
 }
 

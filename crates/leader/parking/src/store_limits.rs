@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use infinicache_host::{clock, task};
+use infinicache_host::{clock, fail_point, task};
 use infinicache_objects::{Loss, Object};
 use infinicache_store::{Log, StoreUsage};
 use parking_lot::Mutex;
@@ -174,6 +174,7 @@ impl Victim {
     /// A copy must not cost a value. Nor may it displace a backup of its own rank, which would be due again at once.
     fn dearest_for(loss: Loss) -> Self {
         match loss {
+            _ if fail_point("copies_cost_no_backup") => Self::ParkedValue,
             Loss::Refetchable => Self::ParkedCopy,
             Loss::Pinned => Self::BackupOfCopy,
             _ => Self::ParkedValue,
@@ -245,21 +246,27 @@ impl Victims {
             };
             usage.objects -= 1;
             usage.bytes -= listed.size;
-            if let Some(object) = listed.object.upgrade()
-                && object.reference_bit().stamp() == listed.stamp
-                && Victim::of(cache, &object) == Some(*kind)
-            {
-                if object.residence.is_parked() {
-                    cache.objects.discard(&object, "evicted");
-                } else {
-                    cache.shared.backup_records.withdraw_backup(&object);
-                }
-            } else if *kind != Victim::ParkedValue {
+            // A backup that has been parked since then belongs to another object, although a reader may still hold this one.
+            let is_removed = listed.object.upgrade().is_some_and(|object| {
+                object.reference_bit().stamp() == listed.stamp
+                    && Victim::of(cache, &object) == Some(*kind)
+                    && remove_from_store(cache, &object)
+            });
+            if !is_removed && *kind != Victim::ParkedValue {
                 add(&mut self.unlisted_copies, listed.size);
             }
             return true;
         }
         false
+    }
+}
+
+/// Evicts a parked object, or withdraws the backup of any other. Returns `false` if `object` is no longer current.
+fn remove_from_store(cache: &Parking, object: &Arc<Object>) -> bool {
+    if object.residence.is_parked() {
+        cache.objects.discard(object, "evicted")
+    } else {
+        cache.shared.backup_records.withdraw_backup(object)
     }
 }
 

@@ -12,6 +12,8 @@
 //! - `moves`: a value moves between classes.
 //! - `disks`: disks fill up, fail and hang at random.
 //! - `crowded_repair`: nodes leave a cache that is full of values.
+//! - `crowded_store`: values and pages compete for the backing store.
+//! - `small_values`: small values crowd the memory and the disks.
 //! - `direct_links`: a client's units race with the leader's messages.
 //! - `gateway`: S3 requests, and the page requests of mirrors.
 //! - `hosts`: nodes share hosts, which start late and die.
@@ -36,6 +38,7 @@ mod backlog_hosts;
 mod backlog_leaders;
 mod changes;
 mod crowded_repair;
+mod crowded_store;
 mod dead_host;
 mod departures;
 mod direct_links;
@@ -51,6 +54,7 @@ mod preemption;
 mod random_settings;
 mod replicas;
 mod silence;
+mod small_values;
 mod stage;
 mod stale_members;
 mod store;
@@ -63,6 +67,7 @@ use std::sync::Arc;
 
 pub(crate) use self::{
     hosts::{Outcome, eventually, kill_host, report, send},
+    small_values::VALUES,
     stage::{pause, run_while_sound},
 };
 use crate::{
@@ -170,6 +175,8 @@ pub(crate) fn swarm(directed: Directed) -> Swarm {
             ..small((3, 1, 2))
         },
         Directed::CrowdedRepair => crowded_repair::swarm(),
+        Directed::CrowdedStore => crowded_store::swarm(),
+        Directed::SmallValues => small_values::swarm(),
         Directed::FullDisks | Directed::DamagedDisks => crate::disk_plan::swarm(),
         _ if directed.writes_back() => write_back::swarm(directed),
         _ => small((5, 1, 1)),
@@ -287,6 +294,8 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::BacklogOnHosts => hosts::play(world, write_back::lost_host(world.clone())).await,
         Directed::FullDisks | Directed::DamagedDisks => disks::play(world).await,
         Directed::CrowdedRepair => hosts::play(world, crowded_repair::run(world.clone())).await,
+        Directed::CrowdedStore => hosts::play(world, crowded_store::run(world.clone())).await,
+        Directed::SmallValues => hosts::play(world, small_values::run(world.clone())).await,
         Directed::RandomSettings => random_settings::play(world).await,
         Directed::WeakPromotion => hosts::play(world, moves::weak_promotion(world.clone())).await,
         Directed::Flush => internal_objects::flush(world).await,

@@ -23,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use crate::{
+    directed::VALUES,
     draw::chance,
     history::{BUCKET, now},
     scenario::{Directed, Faults},
@@ -358,6 +359,9 @@ fn gateway_flags(world: &World) -> Vec<String> {
         });
         vec![format!("--bucket={BUCKET}{origin}")]
     };
+    if world.directed == Some(Directed::SmallValues) {
+        flags.push(format!("--bucket={VALUES}"));
+    }
     flags.push(format!("--s3-port={S3}"));
     flags
 }

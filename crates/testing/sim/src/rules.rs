@@ -113,6 +113,11 @@ pub const RULES: &[Rule] = &[
         "the origin copies only the version of the source that the client has copied",
     ),
     rule(
+        "copies_cost_no_backup",
+        Directed::CrowdedStore,
+        "the backup of a page displaces no value from the backing store",
+    ),
+    rule(
         "cover_of_one_version",
         Directed::CommittedAgain,
         "a write that commits on a second attempt never counts as overwriting the old value in place",
@@ -676,6 +681,11 @@ pub const RULES: &[Rule] = &[
         "risky_writes_go_through",
         Directed::BacklogOnHosts,
         "a write that would not survive a host is acknowledged only after its flush",
+    ),
+    rule(
+        "short_parts_move",
+        Directed::SmallValues,
+        "the short last part of a large value moves to disk like the other parts",
     ),
     rule(
         "shrinking_evicts",

@@ -484,6 +484,10 @@ pub enum Directed {
     DamagedDisks,
     /// Nodes leave while the memory is full of values, and the disks are empty or share a nearly full file system.
     CrowdedRepair,
+    /// Values and the pages of an origin compete for a backing store with a limit.
+    CrowdedStore,
+    /// Small values crowd the memory, beside large ones with short last parts.
+    SmallValues,
     /// The seed chooses the [`Feature`]s, their sizes and the faults.
     RandomSettings,
 }
@@ -599,6 +603,8 @@ impl Directed {
         Self::FullDisks,
         Self::DamagedDisks,
         Self::CrowdedRepair,
+        Self::CrowdedStore,
+        Self::SmallValues,
         Self::RandomSettings,
     ];
 
@@ -631,6 +637,8 @@ impl Directed {
                 | Self::IdleBacklog
                 | Self::FullDisks
                 | Self::DamagedDisks
+                | Self::CrowdedStore
+                | Self::SmallValues
                 | Self::RandomSettings
         )
     }
@@ -759,6 +767,8 @@ impl Directed {
             | Self::FullDisks
             | Self::DamagedDisks
             | Self::CrowdedRepair
+            | Self::CrowdedStore
+            | Self::SmallValues
             | Self::RandomSettings
             | Self::Uncommitted => Faults::Within,
             // These scenarios depend on an order of events that long random delays would break.

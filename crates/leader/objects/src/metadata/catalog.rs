@@ -54,7 +54,10 @@ use super::{
     key_leases::KeyLeases,
     removals::Removals,
 };
-use crate::object::{ByKey, Object};
+use crate::{
+    loss::SMALL_VALUE_BYTES,
+    object::{ByKey, Object},
+};
 
 /// The number of objects that a background task visits in a second.
 const SWEPT_PER_SECOND: usize = 50_000;
@@ -240,6 +243,7 @@ impl Catalog {
         if let Some(previous) = &previous {
             self.ring.lock().replace(&object, previous);
         }
+        self.reindex_short_extents(&object);
         let change = Change::Stored {
             is_new: previous.as_ref().is_none_or(|it| self.is_flushed(it)),
             expires: object.expiration().at_ms().is_some(),
@@ -248,6 +252,18 @@ impl Catalog {
             self.key_changes.changed(object.key(), change);
         }
         previous
+    }
+
+    /// Queues the short extents of a head again, because the length of its value decides whether they count as small.
+    fn reindex_short_extents(&self, head: &Object) {
+        let Some(list) = head.extents().filter(|list| list.is_composed()) else {
+            return;
+        };
+        for slice in list.slices(0..list.size(), usize::MAX) {
+            if slice.len() < SMALL_VALUE_BYTES {
+                self.reindex(slice.extent.key());
+            }
+        }
     }
 
     /// Replaces `object` with `moved`, the same value in another location. Returns `false` if

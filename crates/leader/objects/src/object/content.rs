@@ -6,6 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use infinicache_host::fail_point;
 use infinicache_keys::{
     page_key::{self, PageOwner},
     role::Role,
@@ -13,6 +14,7 @@ use infinicache_keys::{
 use infinicache_wire::Version;
 
 use super::{Content, Extent, ExtentList, Object, OriginRecord, Owner, Slice};
+use crate::loss::whole_value_size;
 
 /// Where the bytes of a value are.
 #[derive(Clone, Copy, Debug)]
@@ -95,6 +97,18 @@ impl Object {
             Some(Content::Listed(list)) => list.size(),
             Some(Content::Paged(origin)) => origin.record.size,
             _ => self.stored_size(),
+        }
+    }
+
+    /// Returns the length of the whole value that this object belongs to, or `None` while that value is incomplete.
+    pub(crate) fn value_size(&self) -> Option<u64> {
+        if fail_point("short_parts_move") {
+            return Some(self.size());
+        }
+        match self.as_extent() {
+            // Part of it may be all that a small value lists.
+            Some(extent) => extent.value_size().map(|size| size.max(self.size())),
+            None => whole_value_size(self.role, self.size()),
         }
     }
 

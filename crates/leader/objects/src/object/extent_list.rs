@@ -53,6 +53,11 @@ impl ExtentList {
                 length,
             });
         }
+        if upload.is_none() {
+            for slice in &slices {
+                slice.extent.record_value_size(size);
+            }
+        }
         (size > 0).then(|| Self {
             count: slices.len(),
             size,

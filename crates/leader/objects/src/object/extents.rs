@@ -9,7 +9,7 @@ use std::{
     ops::Range,
     sync::{
         Arc, Weak,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
 };
 
@@ -45,6 +45,7 @@ impl Extents {
             lists: Mutex::default(),
             owners: Mutex::default(),
             is_staged: AtomicBool::new(false),
+            value_size: AtomicU64::new(0),
             extents: self.clone(),
         })
     }
@@ -109,6 +110,15 @@ impl Extent {
     /// Returns whether it was written as part of a write through.
     pub fn is_staged(&self) -> bool {
         self.is_staged.load(Relaxed)
+    }
+
+    /// Returns the length of the largest complete value that has listed it, if there was one.
+    pub(crate) fn value_size(&self) -> Option<u64> {
+        Some(self.value_size.load(Relaxed)).filter(|size| *size > 0)
+    }
+
+    pub(crate) fn record_value_size(&self, size: u64) {
+        self.value_size.fetch_max(size, Relaxed);
     }
 
     /// Returns the objects of origins whose bytes it has. A copy shares the extents of its source.

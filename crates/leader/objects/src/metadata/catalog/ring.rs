@@ -43,6 +43,8 @@ pub(super) struct Ring {
     queued: Vec<u64>,
     /// The rank under which each slot's object is queued.
     losses: Vec<Loss>,
+    /// The queue that has each slot's object.
+    queue_kinds: Vec<Queue>,
     levels: [Queues; NodeClass::LEVELS],
     /// The number of chunks that small values have in the classes of each level.
     pub(super) small_chunks: [u64; NodeClass::LEVELS],
@@ -95,9 +97,9 @@ impl KeptUsage {
     }
 }
 
-/// Returns the number of chunks of `object` if it is a small value, and otherwise 0.
-fn small_chunks(object: &Object, loss: Loss) -> u64 {
-    if loss.is_small_value(object.role(), object.size()) {
+/// Returns the number of chunks of `object` if `queue` is for small values, and otherwise 0.
+fn small_chunks(object: &Object, queue: Queue) -> u64 {
+    if matches!(queue, Queue::SmallValues | Queue::SmallKept) {
         object.code().width() as u64
     } else {
         0
@@ -110,6 +112,7 @@ impl Ring {
             self.slots.push(None);
             self.queued.push(0);
             self.losses.push(Loss::default());
+            self.queue_kinds.push(Queue::Values);
             u32::try_from(self.slots.len() - 1).expect("fewer than 2^32 objects")
         });
         self.slots[slot as usize] = Some(object.clone());
@@ -257,11 +260,12 @@ impl Ring {
         let queue = Queue::of(loss, object);
         self.queued[slot as usize] = position.0;
         self.losses[slot as usize] = loss;
+        self.queue_kinds[slot as usize] = queue;
         self.levels[usize::from(level)]
             .of_mut(queue)
             .insert(position);
         self.change_tenants(object, |it| _ = it.queues.of_mut(queue).insert(position));
-        self.small_chunks[usize::from(level)] += small_chunks(object, loss);
+        self.small_chunks[usize::from(level)] += small_chunks(object, queue);
         if loss.is_kept() {
             let usage = KeptUsage::of(object);
             self.kept.bytes += usage.bytes;
@@ -274,11 +278,11 @@ impl Ring {
     fn dequeue(&mut self, object: &Object, slot: u32) {
         let position = (self.queued[slot as usize], slot);
         let loss = self.losses[slot as usize];
-        let queue = Queue::of(loss, object);
+        let queue = self.queue_kinds[slot as usize];
         let level = usize::from(object.residence.level());
         let was_queued = self.levels[level].of_mut(queue).remove(&position);
         if was_queued {
-            self.small_chunks[level] -= small_chunks(object, loss);
+            self.small_chunks[level] -= small_chunks(object, queue);
         }
         if was_queued && loss.is_kept() {
             let usage = KeptUsage::of(object);
@@ -376,8 +380,7 @@ impl Ring {
                     if tenant.slots.insert(slot) {
                         tenant.tally.add(object, is_visible);
                         if !object.residence.is_parked() {
-                            let queue = Queue::of(self.losses[slot as usize], object);
-                            let queue = tenant.queues.of_mut(queue);
+                            let queue = tenant.queues.of_mut(self.queue_kinds[slot as usize]);
                             queue.insert((self.queued[slot as usize], slot));
                         }
                     }

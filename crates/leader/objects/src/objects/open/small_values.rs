@@ -8,7 +8,7 @@ use infinicache_engine::Error;
 use infinicache_host::fail_point;
 
 use super::Writes;
-use crate::{capacity::open_writes::OpenWrite, object::Object};
+use crate::{capacity::open_writes::OpenWrite, loss::whole_value_size, object::Object};
 
 /// Small values may have one in this many chunks of a class. With the memory that `up` and the operator give a disk node,
 /// the others are enough to fill its disk with pages.
@@ -20,7 +20,7 @@ impl Writes {
         let retention = self.deletes.metadata.catalog.retention();
         retention
             .base_loss(object)
-            .is_small_value(object.role(), object.size())
+            .is_small_value(object.value_size())
     }
 
     /// Restricts a write outside memory to free space, if it brings a small value there.
@@ -42,7 +42,9 @@ impl Writes {
             (None, Some(size)) => {
                 let loss = self.reservations.loss_of(write);
                 let overflows = || self.placement.classes_for(&write.key)[0] < write.class;
-                loss.is_small_value(write.role, size) && !loss.is_kept() && !overflows()
+                loss.is_small_value(whole_value_size(write.role, size))
+                    && !loss.is_kept()
+                    && !overflows()
             }
             (None, None) => false,
         };

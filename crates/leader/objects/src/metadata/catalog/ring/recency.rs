@@ -99,7 +99,7 @@ pub(super) enum Step {
 impl Queue {
     /// Returns the queue of `object`, which has the rank `loss`.
     pub(super) fn of(loss: Loss, object: &Object) -> Self {
-        match (loss, loss.is_small_value(object.role(), object.size())) {
+        match (loss, loss.is_small_value(object.value_size())) {
             (Loss::Refetchable, _) => Self::Copies,
             (Loss::BackedUp | Loss::OnlyCopy, false) => Self::Values,
             (Loss::BackedUp | Loss::OnlyCopy, true) => Self::SmallValues,
