@@ -1,6 +1,11 @@
 //! Simulates Kubernetes and Knative: starts proxy and node processes, and routes wakes to nodes.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    mem,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
 
 use clap::Parser;
 use infinicache_engine::Budget;
@@ -15,7 +20,7 @@ use infinicache_policy::parse_delay;
 use infinicache_proxy::replica::{ReplicaOptions, run_with_witness};
 use infinicache_remote::{LeaderClient, ProxyOptions};
 use infinicache_socket::simulation::{
-    Listener, SimulatedStream, connect, partition, register_name, switch_off,
+    Listener, SimulatedStream, connect, connections, partition, register_name, sever, switch_off,
 };
 use infinicache_wire::Secret;
 use tokio::{io::copy_bidirectional, time::sleep};
@@ -433,10 +438,23 @@ pub(crate) fn name_proxies(world: &World) {
     }
 }
 
-/// Restarts every proxy that crashes.
+/// Closes the sockets that a killed process has left open, as its kernel would. Dropping its tasks closes only those that
+/// no cycle of references holds.
+fn close_sockets(address: IpAddr) {
+    for (id, ends) in connections() {
+        if ends.iter().any(|end| end.ip() == address) {
+            info!(?ends, "the kernel closes a socket of a killed process");
+            sever(id, [Duration::ZERO; 2]);
+        }
+    }
+}
+
+/// Restarts every proxy that crashes, and cleans up after those that were killed.
 async fn restart_crashed(world: Arc<World>) {
     loop {
+        let killed = mem::take(&mut world.state().killed_addresses);
         sleep(Duration::from_millis(100)).await;
+        killed.into_iter().for_each(close_sockets);
         let runs: Vec<Run> = world.state().runs.values().cloned().collect();
         for run in runs.into_iter().filter(|it| !it.process.is_alive()) {
             task::spawn(restart(world.clone(), run));
@@ -465,6 +483,7 @@ pub(crate) async fn restart(world: Arc<World>, run: Run) {
 pub(crate) fn kill_proxy(world: &World, run: &Run) {
     info!(run = run.id, "proxy stopped");
     world.state().runs.remove(&run.id);
+    world.state().killed_addresses.push(run.process.address());
     name_proxies(world);
     run.process.kill();
     world.history().end(run.id, now());

@@ -109,6 +109,8 @@ pub(crate) struct WorldState {
     pub(crate) cuts: Vec<(u32, usize)>,
     /// Keys outside the checked history, such as the source of a rename or copy.
     pub(crate) other_keys: Vec<String>,
+    /// The addresses of the killed proxies whose sockets may still be open.
+    pub(crate) killed_addresses: Vec<IpAddr>,
     /// The keys whose extents the audit has merged.
     pub(crate) merged_keys: BTreeSet<String>,
     /// The IDs of the values that were written with attributes.
