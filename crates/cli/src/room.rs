@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use futures_util::{StreamExt, stream};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use infinicache_client::{Error as ClientError, ErrorKind};
 use infinicache_daemon::ByteSize;
 use infinicache_engine::Error;
 use infinicache_host::{backoff::Backoff, clock};
@@ -11,7 +12,10 @@ use infinicache_policy::kept::RoomAdvice;
 use infinicache_remote::ProxySet;
 use infinicache_wire::pages::LEASE_TIME;
 
-use crate::{connect::Servers, human, inventory::Port, key::Key, name, origins::Origins};
+use crate::{
+    connect::Servers, directory::batch::with_retries, human, inventory::Port, key::Key, name,
+    origins::Origins,
+};
 
 /// The number of objects that are checked at once.
 const PARALLEL_CHECKS: usize = 16;
@@ -21,42 +25,57 @@ const PARALLEL_CHECKS: usize = 16;
 ///
 /// # Errors
 ///
-/// If a part of an object is missing, with both sizes.
+/// If a part of an object is missing, with both sizes, or if the cache stays unreachable.
 pub async fn check_cached(servers: &Servers, objects: &[(Vec<u8>, u64)]) -> Result<()> {
-    let Ok(port) = Port::open(servers).await else {
-        return Ok(());
+    let checking = async {
+        let port = with_retries(async || Port::open(servers).await).await;
+        let port = port.context("cannot check what is cached")?;
+        let check = async |(key, size): &(Vec<u8>, u64)| {
+            let what = || format!("cannot warm {}", Key::from_bytes(&key[..]));
+            until_cached(&port, key, *size).await.with_context(what)
+        };
+        let checks = stream::iter(objects).map(Ok);
+        checks
+            .try_for_each_concurrent(PARALLEL_CHECKS, &check)
+            .await
     };
-    let mut checks = stream::iter(objects)
-        .map(async |(key, size)| (key, *size, until_cached(&port, key, *size).await))
-        .buffer_unordered(PARALLEL_CHECKS);
-    // The first failed request ends the check, because each could take a whole timeout.
-    while let Some((key, size, Some(cached))) = checks.next().await {
-        if cached < size {
-            return Err(Error::OutOfMemory(format!(
+    match checking.await {
+        Err(error) if is_refusal(&error) => Ok(()),
+        result => result,
+    }
+}
+
+/// Returns whether the caller lacks the right to ask what is cached, or the server is too old to tell.
+fn is_refusal(error: &anyhow::Error) -> bool {
+    let kind = error.downcast_ref().map(ClientError::kind);
+    matches!(
+        kind,
+        Some(ErrorKind::Unauthorized | ErrorKind::InvalidInput)
+    )
+}
+
+/// Waits until `size` bytes of an object are cached, because the cache stores a page only after it has served it.
+/// Fails once the cached bytes have stopped growing.
+async fn until_cached(port: &Port, key: &[u8], size: u64) -> Result<()> {
+    let mut backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
+    let (mut most, mut grew) = (0, clock::now());
+    loop {
+        let inventory = with_retries(async || Ok(port.cached_object(key).await?)).await;
+        let total = inventory.context("cannot check that it is cached")?.total;
+        let cached = total.cached_bytes + total.parked_bytes;
+        if cached >= size {
+            return Ok(());
+        }
+        if cached > most {
+            (most, grew) = (cached, clock::now());
+        }
+        if clock::now() > grew + LEASE_TIME {
+            bail!(Error::OutOfMemory(format!(
                 "only {} of {} are cached; other content may take the room: see infinicache cached, or raise the \
                  capacity",
                 human::bytes(cached),
                 human::bytes(size)
-            )))
-            .with_context(|| format!("cannot warm {}", Key::from_bytes(&key[..])));
-        }
-    }
-    Ok(())
-}
-
-/// Returns the cached bytes of an object once they are `size` or have stopped growing, or `None` if a request fails. The
-/// cache stores a page only after it has served it.
-async fn until_cached(port: &Port, key: &[u8], size: u64) -> Option<u64> {
-    let mut backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
-    let (mut most, mut grew) = (0, clock::now());
-    loop {
-        let total = port.cached_object(key).await.ok()?.total;
-        let cached = total.cached_bytes + total.parked_bytes;
-        if cached > most {
-            (most, grew) = (cached, clock::now());
-        }
-        if cached >= size || clock::now() > grew + LEASE_TIME {
-            return Some(cached);
+            )));
         }
         backoff.sleep().await;
     }

@@ -3,6 +3,10 @@
 import contextlib
 import http.client
 import os
+import select
+import socket
+import socketserver
+import threading
 
 from .cache import mirror_of
 from .case import Case
@@ -11,9 +15,32 @@ from .hub import MIB, Hub, data_set, random_model
 from .images import Image
 from .registry import Registry, basic
 from .server import Network, Reply, Server
+from .system import LOCAL, WAIT_TIMEOUT
 
 # The ways in which a value comes out of a file, a Secret or an env file.
 WRAPPINGS = ("{}\n", "\ufeff{}\r\n", '"{}"', " '{}'\r")
+
+
+@contextlib.contextmanager
+def relay_without(command, port):
+    """Yields the address of a relay to `port` that closes each connection on which `command` arrives."""
+
+    class Relay(socketserver.BaseRequestHandler):
+        def handle(self):
+            with socket.create_connection((LOCAL, port)) as server, contextlib.suppress(ConnectionError):
+                peers = {self.request: server, server: self.request}
+                while readable := select.select(list(peers), [], [], WAIT_TIMEOUT)[0]:
+                    data = readable[0].recv(1 << 16)
+                    if not data or (readable[0] is self.request and command in data):
+                        return
+                    peers[readable[0]].sendall(data)
+
+    with socketserver.ThreadingTCPServer((LOCAL, 0), Relay) as relay:
+        threading.Thread(target=relay.serve_forever).start()
+        try:
+            yield f"{LOCAL}:{relay.server_address[1]}"
+        finally:
+            relay.shutdown()
 
 
 class Warm(Case):
@@ -44,6 +71,15 @@ class Warm(Case):
             self.assertEqual(result.returncode, 2, result.stdout)
             self.assertIn(f"{name}: expected", result.stdout)
             self.assertNotIn("secret", result.stdout)
+
+    def test_content_that_cannot_be_checked_is_a_failure(self):
+        origin = self.sandbox.directory()
+        (origin / "weights").write_bytes(os.urandom(MIB))
+        cache = self.start(f"--bucket=models=file://{origin}").wake()
+        with relay_without(b"IC.CACHED", cache.port) as address:
+            result = self.warm("--server", address, "models/", check=False)
+        self.assertNotEqual(result.returncode, 0, result.stdout)
+        self.assertIn("cannot check that it is cached", result.stdout)
 
     def test_content_that_finds_no_room_is_a_failure(self):
         hub, origin = Hub(self.sandbox), self.sandbox.directory()
