@@ -268,23 +268,25 @@ impl UploadPlan {
         // A fetch hides the marks of a save, so they stay unless they would hide or contradict what is uploaded. A
         // manifest that only loses replaced weights is amended instead, so that a step stays in its run.
         let changed = BTreeSet::from_iter(files.iter().flat_map(|name| parents(name)));
+        let mut lost = BTreeSet::from_iter(files.iter().copied());
+        lost.retain(|file| !replaced.contains(*file));
         let is_void = |directory: &str| {
             let name = join(directory, MANIFEST);
             let manifest = self.manifests.get(&name);
             let named = manifest.into_iter().flat_map(|it| &it.files);
             let named = BTreeSet::from_iter(named.map(|file| join(directory, file)));
             let is_complete = stored.contains(&name) && named.is_subset(stored);
-            let loses_file = manifest.is_none()
-                || files
-                    .iter()
-                    .any(|file| named.contains(*file) && !replaced.contains(*file));
+            let loses_file = manifest.is_none() || named.iter().any(|file| lost.contains(file));
             let has_model = models.keys().any(|family| family.directory == directory);
             deletes_all && changed.contains(directory) && loses_file
                 || !is_complete && (has_model || deletes_all && directories.contains(directory))
         };
+        let mut void = BTreeSet::from_iter(marks.iter().filter_map(|name| save_directory(name)));
+        void.retain(|directory| is_void(directory));
         let marks = marks
-            .into_iter()
-            .filter(|name| save_directory(name).is_some_and(is_void));
+            .iter()
+            .copied()
+            .filter(|name| save_directory(name).is_some_and(|directory| void.contains(directory)));
         marks.chain(files.iter().copied()).cloned().collect()
     }
 
