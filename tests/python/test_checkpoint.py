@@ -3,7 +3,6 @@
 import inspect
 import io
 import os
-import re
 import subprocess
 import sys
 import zipfile
@@ -233,29 +232,35 @@ def test_checkpoint_id_alone_requests_each_byte_once(path: str, monkeypatch: pyt
     assert 1 <= sum(lengths) / sum(tensor.nbytes for tensor in state.values()) < 1.15
 
 
-REGISTERED_SAVE = """
-import sys, torch, torch.distributed as dist, torch.distributed.checkpoint as dcp
-from torch.distributed.checkpoint.state_dict_saver import AsyncCheckpointerType
-from infinicache import checkpoint
+REGISTERED_SAVES = """
+import functools, random, sys, torch, torch.distributed as dist, torch.distributed.checkpoint as dcp
+from infinicache import Client, checkpoint
 
+path, client, chooser = sys.argv[1], Client(), random.Random(0)
 checkpoint.register()
 dist.init_process_group("gloo", store=dist.HashStore(), rank=0, world_size=1)
-state = {"weight": torch.ones(9)}
-dcp.async_save(state, checkpoint_id=sys.argv[1], async_checkpointer_type=AsyncCheckpointerType.PROCESS).result()
+# Older versions save only in a thread of the same process.
+kinds = getattr(dcp.state_dict_saver, "AsyncCheckpointerType", [])
+ways = [dcp.save, dcp.async_save, *(functools.partial(dcp.async_save, async_checkpointer_type=it) for it in kinds)]
+earlier = set()
+for step, save in enumerate(chooser.sample(3 * ways, 3 * len(ways))):
+    state = {f"weight-{number}": torch.full([9], step) for number in range(chooser.randint(1, 3))}
+    saving = save(state, checkpoint_id=f"infinicache://{path}")
+    if save is not dcp.save:
+        saving.result()
+    # A save that failed halfway would leave a mixture if it wrote to a file of the previous one.
+    files = {file.path for file in client.list(f"{path}/") if file.path.endswith(".distcp")}
+    assert files - earlier and f"{path}/__0_0.distcp" not in files, (save, files)
+    earlier = files
+    loaded = {name: tensor - 1 for name, tensor in state.items()}
+    dcp.load(loaded, checkpoint_id=f"infinicache://{path}")
+    assert all(torch.equal(loaded[name], state[name]) for name in state), save
 """
 
 
-def test_register_reaches_the_process_of_an_asynchronous_save(client: Client, path: str) -> None:
-    command = [sys.executable, "-c", REGISTERED_SAVE, f"infinicache://{path}"]
-    if not hasattr(dcp.state_dict_saver, "AsyncCheckpointerType"):
-        # This version saves in a thread of the same process.
-        command[2] = re.sub(r"from .* AsyncCheckpointerType|, async_checkpointer_type=[\w.]+", "", REGISTERED_SAVE)
+def test_registered_saves_of_any_kind_and_order_overwrite_no_file(path: str) -> None:
+    command = [sys.executable, "-c", REGISTERED_SAVES, path]
     subprocess.run(command, env=os.environ | {"MASTER_ADDR": "127.0.0.1"}, check=True, timeout=TIMEOUT)
-    # Unlike PyTorch's own names, those of `Writer` differ between saves.
-    assert not client.stat_many([f"{path}/__0_0.distcp"])[0]
-    state = {"weight": torch.zeros(9)}
-    dcp.load(state, storage_reader=Reader(path))
-    assert state["weight"].sum() == 9
 
 
 def test_register_takes_only_our_urls(

@@ -139,6 +139,32 @@ class TestFiles(Fixtures):
         names = expected or ["run/a", "run/logs/a"]
         assert fs.cat(fs.find(path)) == {f"{path}/{names[0]}": b"1", f"{path}/{names[1]}": b"2"}
 
+    @pytest.mark.parametrize("seed", range(6))
+    def test_random_moves_lose_no_file(self, fs: Any, path: str, seed: int) -> None:
+        """Each file has a name of its own, so that only a move of a single file can replace another."""
+        chooser = random.Random(seed)
+        directories = ["run", "run/1", "run/1/logs", "run/2", "run1", "old"]
+        fs.pipe({f"{path}/{chooser.choice(directories)}/{number}.txt": b"%d" % number for number in range(8)})
+        for _ in range(10):
+            before = fs.cat(fs.find(path))
+            source = chooser.choice([*before, *fs.find(path, withdirs=True)[1:]])
+            target = f"{path}/{chooser.choice([*directories, 'new'])}/"
+            suffix = "" if source in before else chooser.choice(["", "/"])
+            options = chooser.choice([{}, {"recursive": True}, {"recursive": True, "maxdepth": 1}])
+            print(source + suffix, target, options)
+            try:
+                fs.mv(source + suffix, target, **options)
+            except OSError as error:
+                assert "its own files" in str(error)
+                assert fs.cat(fs.find(path)) == before
+                continue
+            after = fs.cat(fs.find(path))
+            assert sorted(after.values()) == sorted(before.values())
+            outside = {name: value for name, value in before.items() if not f"{name}/".startswith(f"{source}/")}
+            assert outside.items() <= after.items()
+            if "maxdepth" not in options:
+                assert all(name.startswith(target) for name in after.keys() - outside.keys())
+
     @pytest.mark.parametrize("bucket", ["scratch", "results", "ckpt"])
     def test_append(self, fs: Any, client: Client, bucket: str) -> None:
         path = f"{bucket}/appended"

@@ -1,6 +1,6 @@
 //! Writes to directories, and to stores that do not respond.
 
-use std::{fs, os::unix::fs::symlink, sync::Arc};
+use std::{collections::BTreeSet, fs, os::unix::fs::symlink, sync::Arc};
 
 use bytes::Bytes;
 use futures_util::{Stream, stream};
@@ -64,6 +64,43 @@ async fn directory_is_written_under_conditions() {
         origin.delete(key.as_bytes(), Always).await.unwrap();
     }
     assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
+}
+
+/// Each file has one key without a link in its own volume. A delete may remove the file only by that key.
+#[tokio::test]
+async fn random_deletes_reach_no_other_key_through_links() {
+    const DIRECTORIES: [&str; 6] = ["a", "a/b", "c", "volume", "volume/d", "volume/d/e"];
+    for seed in 0..40 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let [directory, volume] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let root = directory.path();
+        symlink(volume.path(), root.join("volume")).unwrap();
+        let files = DIRECTORIES.map(|name| format!("{name}/f"));
+        for file in &files {
+            fs::create_dir_all(root.join(file).parent().unwrap()).unwrap();
+            fs::write(root.join(file), "abc").unwrap();
+        }
+        let mut keys = Vec::from(files.clone());
+        for number in 0..random.usize(1..4) {
+            let target = random.choice(DIRECTORIES).unwrap();
+            let link = format!("{}/link-{number}", random.choice(DIRECTORIES).unwrap());
+            symlink(root.join(target), root.join(&link)).unwrap();
+            let below = files.iter().filter_map(|file| file.strip_prefix(target));
+            keys.extend(below.map(|rest| format!("{link}{rest}")));
+        }
+        random.shuffle(&mut keys);
+
+        let origin = open(&format!("file://{}/{{key}}", root.display()));
+        let mut left = BTreeSet::from_iter(&files);
+        for key in &keys {
+            let deleted = origin.delete(key.as_bytes(), Always).await;
+            if left.remove(key) {
+                assert_eq!(deleted, Ok(()), "seed {seed}: {key}");
+            }
+            let found = files.iter().filter(|file| root.join(file).exists());
+            assert_eq!(BTreeSet::from_iter(found), left, "seed {seed}: {key}");
+        }
+    }
 }
 
 #[tokio::test]
