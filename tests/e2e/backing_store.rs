@@ -302,20 +302,33 @@ async fn store_evicts_nothing_if_the_value_cannot_fit() {
     assert_eq!(raw.ask("DBSIZE").await, ":3");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn store_at_its_limit_prefers_values_to_pages() {
-    let [store, files] = ["ranks", "ranks-origin"].map(Scratch::new);
-    let (policies, value) = (files.0.join("policies"), Value::new(1, 100_000));
+/// Starts a cache whose `store` has a `limit`, and parks `value` there as `cold`. The origin of `files/` is `files`.
+async fn with_parked_value(
+    store: &Scratch,
+    files: &Scratch,
+    (variable, limit): (&'static str, u64),
+    value: &Value,
+) -> Cluster {
+    let policies = files.0.join("policies");
     let origin = format!("files/* origin=file://{}/{{key}}", files.0.display());
     fs::write(&policies, format!("{origin}\ncold* park-after=0s")).unwrap();
     let cluster = Cluster::start(|up| {
-        let up = backing_up(up, store.0.display()).env("INFINICACHE_STORE_MAX_BYTES", 250_000);
+        let up = backing_up(up, store.0.display()).env(variable, limit);
         up.env("INFINICACHE_POLICY_FILE", policies.display())
     })
     .await;
-    let mut raw = cluster.raw().await;
-    raw.set("cold", &value).await;
+    cluster.raw().await.set("cold", value).await;
     until_proxy_metric(&cluster, "objects_parked", 1).await;
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn store_at_its_limit_prefers_values_to_pages() {
+    let [store, files] = ["ranks", "ranks-origin"].map(Scratch::new);
+    let limit = ("INFINICACHE_STORE_MAX_BYTES", 250_000);
+    let value = Value::new(1, 100_000);
+    let cluster = with_parked_value(&store, &files, limit, &value).await;
+    let mut raw = cluster.raw().await;
     for name in ["a", "b"] {
         fs::write(files.0.join(name), value.bytes()).unwrap();
         assert_eq!(
@@ -338,17 +351,10 @@ async fn store_at_its_limit_prefers_values_to_pages() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn store_at_its_limit_prefers_values_to_pages_that_are_being_read() {
     let [store, files] = ["read-ranks", "read-ranks-origin"].map(Scratch::new);
-    let (policies, value) = (files.0.join("policies"), Value::new(1, 100_000));
-    let origin = format!("files/* origin=file://{}/{{key}}", files.0.display());
-    fs::write(&policies, format!("{origin}\ncold* park-after=0s")).unwrap();
-    let cluster = Cluster::start(|up| {
-        let up = backing_up(up, store.0.display()).env("INFINICACHE_STORE_MAX_OBJECTS", 5);
-        up.env("INFINICACHE_POLICY_FILE", policies.display())
-    })
-    .await;
+    let limit = ("INFINICACHE_STORE_MAX_OBJECTS", 5);
+    let value = Value::new(1, 100_000);
+    let cluster = with_parked_value(&store, &files, limit, &value).await;
     let mut raw = cluster.raw().await;
-    raw.set("cold", &value).await;
-    until_proxy_metric(&cluster, "objects_parked", 1).await;
     let read_pages = async || {
         for name in 0..4 {
             value_of(&cluster, &format!("files/{name}")).await.unwrap();

@@ -220,17 +220,7 @@ impl Origin {
             return None;
         };
         let path = directory.root.join(self.naming.name(key)?);
-        let resolving = directory.blocking(move || {
-            let resolve = |above: &Path| {
-                Some(
-                    above
-                        .canonicalize()
-                        .ok()?
-                        .join(path.strip_prefix(above).ok()?),
-                )
-            };
-            Ok(path.ancestors().find_map(resolve))
-        });
+        let resolving = directory.blocking(move || Ok(resolve_existing_part(&path)));
         clock::within(RESOLVE_TIMEOUT, resolving).await?.ok()?
     }
 
@@ -292,6 +282,15 @@ impl fmt::Debug for Origin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.config.fmt(f)
     }
+}
+
+/// Returns `path` without the symbolic links in the part of it that exists. It blocks.
+fn resolve_existing_part(path: &Path) -> Option<PathBuf> {
+    path.ancestors().find_map(|above| {
+        let real = above.canonicalize().ok()?;
+        let rest = path.strip_prefix(above).ok()?;
+        Some(real.join(rest))
+    })
 }
 
 /// Rejects settings that would have no effect.

@@ -100,8 +100,8 @@ impl<'a> Reclaimer<'a> {
             error!(
                 event = "store_too_full_to_open",
                 values = live.len(),
-                "the backing store has no space to open its log; free some space. \
-                 Until then, any values without evict=never go on being evicted"
+                "the backing store is too full to open its log: free some space. \
+                 Until then, the proxy keeps evicting stored values, except those with evict=never"
             );
             self.next_eviction = Some(clock::now() + SLOW_INTERVAL);
             return Ok(());
