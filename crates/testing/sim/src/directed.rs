@@ -67,7 +67,6 @@ use std::sync::Arc;
 
 pub(crate) use self::{
     hosts::{Outcome, eventually, kill_host, report, send},
-    small_values::VALUES,
     stage::{pause, run_while_sound},
 };
 use crate::{

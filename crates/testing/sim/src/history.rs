@@ -22,6 +22,9 @@ pub(crate) fn now() -> Millis {
 /// The bucket of the keys, if the proxies serve S3.
 pub(crate) const BUCKET: &str = "bucket";
 
+/// A second bucket, for values without an origin.
+pub(crate) const PLAIN_BUCKET: &str = "values";
+
 /// Returns the name of the key with this index.
 pub(crate) fn name(key: u8) -> String {
     format!("k{key}")

@@ -28,9 +28,8 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use crate::{
-    directed::VALUES,
     draw::chance,
-    history::{BUCKET, now},
+    history::{BUCKET, PLAIN_BUCKET, now},
     scenario::{Directed, Faults},
     successor,
     swarm::Theme,
@@ -365,7 +364,7 @@ fn gateway_flags(world: &World) -> Vec<String> {
         vec![format!("--bucket={BUCKET}{origin}")]
     };
     if world.directed == Some(Directed::SmallValues) {
-        flags.push(format!("--bucket={VALUES}"));
+        flags.push(format!("--bucket={PLAIN_BUCKET}"));
     }
     flags.push(format!("--s3-port={S3}"));
     flags

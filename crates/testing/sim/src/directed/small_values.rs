@@ -12,15 +12,12 @@ use super::{
 };
 use crate::{
     draw::one_of,
-    history::BUCKET,
+    history::{BUCKET, PLAIN_BUCKET},
     platform,
     swarm::{Size, Swarm},
     values::stamped,
     world::World,
 };
-
-/// The bucket without an origin.
-pub(crate) const VALUES: &str = "values";
 
 /// The size of an origin's object, and enough of them to fill the pool of [`swarm`].
 const FILE_BYTES: usize = 250 << 10;
@@ -71,7 +68,7 @@ async fn write(
 ) -> Outcome<Vec<(String, Vec<u8>)>> {
     let mut values = Vec::new();
     for number in 0..count {
-        let key = format!("{VALUES}/{name}-{number}");
+        let key = format!("{PLAIN_BUCKET}/{name}-{number}");
         let value = stamped(number, range(sizes.start, sizes.end) as usize);
         eventually(|| client::write(world, &key, value.clone().into())).await?;
         values.push((key, value));
