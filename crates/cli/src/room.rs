@@ -116,11 +116,6 @@ impl Room {
         &self.origins
     }
 
-    /// Returns whether content that is not in this pool may be in a backing store or a further cache.
-    pub fn may_overflow(&self) -> bool {
-        self.may_overflow
-    }
-
     fn parse(info: &str, database: u32) -> Self {
         let field = |name| info.lines().find_map(|line| line.strip_prefix(name));
         let bytes = |name| field(name)?.parse::<u64>().ok();

@@ -72,6 +72,18 @@ class Warm(Case):
             self.assertIn(f"{name}: expected", result.stdout)
             self.assertNotIn("secret", result.stdout)
 
+    def test_model_must_stay_on_the_nodes_or_in_the_store(self):
+        hub, origin = Hub(self.sandbox), self.sandbox.directory()
+        hub.add("acme/sharded", {f"{number}.safetensors": os.urandom(4 * MIB) for number in range(6)})
+        (origin / "weights").write_bytes(os.urandom(24 * MIB))
+        for limit, status in ("8MiB", 5), ("1GiB", 0):
+            flags = [*mirror_of("huggingface", hub), f"--bucket=models=file://{origin}"]
+            flags += [f"--store={self.sandbox.directory()}", f"--store-max-bytes={limit}"]
+            cache = self.start(*flags, pool="--nodes 4 --data 2 --parity 1 --memory 16MiB").wake()
+            cache.warm("--pin", "models/")
+            result = cache.warm("hf://acme/sharded", "--jobs", "1", check=False)
+            self.assertEqual(result.returncode, status, result.stdout)
+
     def test_content_that_cannot_be_checked_is_a_failure(self):
         origin = self.sandbox.directory()
         (origin / "weights").write_bytes(os.urandom(MIB))

@@ -110,7 +110,7 @@ impl Mirrored {
             .await?;
         progress.finish();
         // Later files may have evicted earlier ones.
-        if items.len() > 1 && !room.may_overflow() {
+        if items.len() > 1 {
             let checks = stream::iter(items.iter().filter(|it| it.size > 0)).map(async |item| {
                 with_retries(async || warmer.check_kept(item).await.map_err(with_status))
                     .await
