@@ -69,6 +69,15 @@ impl Loss {
         self >= Self::NeverEvicted
     }
 
+    /// Returns the rank in the backing store of an object with this rank and `role`. A running leader can write the list
+    /// of pins again, but one that starts without nodes has only the store's copy.
+    pub fn in_store(self, role: Role) -> Self {
+        match role {
+            Role::PinList => Self::NeverEvicted,
+            _ => self,
+        }
+    }
+
     /// Returns whether an object with this rank belongs to a small value of a client, given the length of that value.
     ///
     /// The small files of a model do not, because its memory nodes cannot stop until they have moved too. Nor does a part

@@ -29,10 +29,8 @@ impl Parking {
         nodes.membership().until_may_serve().await;
         stall_point("read_log").await;
         let rank = |key: &[u8]| {
-            let loss = self
-                .objects
-                .retention()
-                .loss_of_key(self.objects.classify(key));
+            let key = self.objects.classify(key);
+            let loss = self.objects.retention().loss_of_key(key).in_store(key.role);
             (!loss.is_irreplaceable()).then_some(loss as u8)
         };
         let (writer, index) = match LogWriter::open(log, &rank).await {

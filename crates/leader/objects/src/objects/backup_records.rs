@@ -37,7 +37,8 @@ impl BackupRecords {
 
     /// Returns the rank that `object` has without a backup, which is what that backup is worth.
     pub fn loss_without_backup(&self, object: &Object) -> Loss {
-        self.metadata.catalog.retention().base_loss(object)
+        let loss = self.metadata.catalog.retention().base_loss(object);
+        loss.in_store(object.role())
     }
 
     /// Logs `backup` as that of `object`, if that is still current.
