@@ -146,6 +146,18 @@ class Surprises(WithBuckets):
         self.check(f"put s3://results/1 {write(self.sandbox.directory(), files)} --delete")
         self.assertEqual(json.loads((step / ".manifest.json").read_bytes())["files"], sorted(files))
 
+    def test_an_index_joins_a_manifest_only_with_its_shards(self):
+        names = ["model.safetensors", "state"]
+        manifest = json.dumps({"id": "0" * 32, "files": names}).encode()
+        step = write(self.origins["results"] / "1", {".manifest.json": manifest} | dict.fromkeys(names, b""))
+        self.start_cache()
+        index = json.dumps({"weight_map": {"weight": "shard.safetensors"}}).encode()
+        files = {"model.safetensors.index.json": index, "shard.safetensors": b"new"}
+        local = write(self.sandbox.directory(), files)
+        for pattern, expected in ("*.json", names), ("shard*", names), ("*.json", [*files, "state"]):
+            self.check(f"put s3://results/1 {local} --include {pattern}")
+            self.assertEqual(json.loads((step / ".manifest.json").read_bytes())["files"], expected, pattern)
+
     def test_commas_separate_patterns(self):
         write(self.origins["models"] / "tiny", FILES)
         self.start_cache()

@@ -146,7 +146,7 @@ impl<'a> Cleanup<'a> {
         let add = |name: &str, bytes: &[u8]| plan.add_stored_file(name, bytes);
         read_files(*store, prefix, &files, add).await?;
         let names = plan.obsolete(&prefix.to_text(), stored, deletion == Deletion::Absent);
-        for (name, contents) in plan.amended_manifests(&names) {
+        for (name, contents) in plan.amended_manifests(stored, &names) {
             let key = key_of(prefix, &name);
             let send = async || {
                 let files = vec![(key.clone(), contents.clone().into())];

@@ -216,15 +216,31 @@ impl UploadPlan {
 
     /// Returns the name and the new contents of each manifest that stays, and names replaced or `obsolete` files. Store
     /// them before the deletion, or the directory would look damaged.
-    pub fn amended_manifests(&self, obsolete: &[String]) -> Vec<(String, Vec<u8>)> {
+    pub fn amended_manifests(
+        &self,
+        stored: &BTreeSet<String>,
+        obsolete: &[String],
+    ) -> Vec<(String, Vec<u8>)> {
         let obsolete = BTreeSet::from_iter(obsolete.iter().cloned());
+        // An index without its shards replaces nothing. One with them brings those that an earlier upload has stored.
+        let mut written = self.names.clone();
+        written.retain(|name| !is_index(name));
+        for entry_point in self
+            .replacement
+            .models(&self.names, stored)
+            .into_values()
+            .flatten()
+        {
+            let shards = self.replacement.after.shards_of(entry_point);
+            written.extend(shards.into_iter().flatten().chain([entry_point]).cloned());
+        }
         let amended = self.manifests.iter().filter_map(|(name, manifest)| {
             let directory = name.strip_suffix(MANIFEST)?;
             let below = |names: &BTreeSet<String>| {
                 let relative = names.iter().filter_map(|it| it.strip_prefix(directory));
                 BTreeSet::from_iter(relative.map(str::to_owned))
             };
-            let contents = manifest.amended(&below(&obsolete), &below(&self.names))?;
+            let contents = manifest.amended(&below(&obsolete), &below(&written))?;
             (!obsolete.contains(name)).then(|| (name.clone(), contents))
         });
         amended.collect()
