@@ -10,7 +10,6 @@ import errno
 import glob
 import mmap
 import os
-import re
 import shutil
 import stat
 import tempfile
@@ -21,7 +20,7 @@ from pathlib import Path
 from ._changes import apply, random_id
 from ._client import Client, run_batch, wait
 from ._group import Group
-from ._native import GUARD, MANIFEST, SPARE, EarlierSave, FolderSave, Operation, recorded_files
+from ._native import GUARD, MANIFEST, SPARE, EarlierSave, FolderSave, Operation, recorded_files, trained_weights
 from ._replacement import Replacement
 from ._source import Source, evicted
 from ._steps import Layout
@@ -33,13 +32,13 @@ LAYOUT = Layout(MANIFEST, lambda data: recorded_files(MANIFEST, data), SPARE, TR
 # The files by which the library and the callback for `Trainer` recognize their local directories.
 RECORD = ".infinicache.json"
 OWNER = ".infinicache-path"
+# The names of a local checkpoint's weights that have been in the bucket, one on each line.
+SENT = ".infinicache-sent"
 
 # The time and the size of each file, by its name.
 Stamps = dict[str, tuple[int, int]]
 
 _CONCURRENT_FILES = 4
-# The weights from which Trainer resumes, with their indexes and shards.
-WEIGHTS = re.compile(r"(pytorch_|adapter_)?model(-.*-of-\d+)?\.(safetensors|bin)(\.index\.json)?")
 
 
 def stamps_in(folder: Path) -> Stamps:
@@ -48,7 +47,7 @@ def stamps_in(folder: Path) -> Stamps:
     for file in folder.rglob("*"):
         name = file.relative_to(folder).as_posix()
         with contextlib.suppress(FileNotFoundError):
-            if stat.S_ISREG((status := file.stat()).st_mode) and name not in (MANIFEST, GUARD, RECORD, OWNER):
+            if stat.S_ISREG((status := file.stat()).st_mode) and name not in (MANIFEST, GUARD, RECORD, OWNER, SENT):
                 stamps[name] = status.st_mtime_ns, status.st_size
     return stamps
 
@@ -151,11 +150,12 @@ def download(
         Source(client, directory, map(glob.escape, names), may_fall_back=False).fetch(str(new))
         (new / RECORD).unlink()
         # A fetch takes a copy of a save as it is, but training needs all of it.
-        for name in sorted(set(names) - stamps_in(new).keys()):
+        # A job of release 0.5 takes `SENT` for a file of the checkpoint, and uploads it.
+        for name in sorted(set(names) - stamps_in(new).keys() - {SENT}):
             raise evicted(directory, name)
-        for name in stamps_in(folder).keys() - stamps_in(new).keys() if keeps_others else ():
-            if _is_replaced(folder, name, names):
-                continue
+        record_sent(new, names)
+        others = stamps_in(folder).keys() - stamps_in(new).keys() - _replaced(folder, names) if keeps_others else ()
+        for name in others:
             (new / name).parent.mkdir(parents=True, exist_ok=True)
             try:
                 os.link(folder / name, new / name)
@@ -167,12 +167,19 @@ def download(
         new.rename(folder)
 
 
-def _is_replaced(folder: Path, name: str, stored: Collection[str]) -> bool:
-    """Returns whether the local file `name` has weights that the `stored` ones have replaced in the bucket."""
-    if not WEIGHTS.fullmatch(name) or (folder / name).stat().st_mtime_ns > (folder / OWNER).stat().st_mtime_ns:
-        return False
-    is_adapter = name.startswith("adapter_")
-    return any(WEIGHTS.fullmatch(other) and other.startswith("adapter_") == is_adapter for other in stored)
+def record_sent(folder: Path, names: Iterable[str]) -> None:
+    """Records that the save in the bucket has, or has had, the files `names` of `folder`."""
+    (folder / SENT).write_text("\n".join(filter(trained_weights, names)), encoding="utf-8", errors="replace")
+
+
+def _replaced(folder: Path, stored: Collection[str]) -> set[str]:
+    """Returns the local weights that the `stored` ones have replaced. One that was never sent is the only copy."""
+    try:
+        sent = (folder / SENT).read_text(encoding="utf-8", errors="replace").splitlines()
+    except FileNotFoundError:
+        return set()
+    kinds = set(map(trained_weights, stored))
+    return {name for name in sent if trained_weights(name) in kinds}
 
 
 def writes_for_disk(folder: Path, ranks: Group) -> bool:

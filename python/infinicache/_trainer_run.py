@@ -11,7 +11,7 @@ from typing import Any
 
 from . import _folder
 from ._group import Group
-from ._native import parse_step
+from ._native import parse_step, trained_weights
 from ._steps import Steps, StepSave
 
 _STATE = _folder.TRAINER_STATE
@@ -103,7 +103,7 @@ class TrainerRun:
                 }
                 if new:
                     # On their own, added weights would replace the stored ones.
-                    amended[step] = new.isdisjoint(stored) and not any(map(_folder.WEIGHTS.fullmatch, new))
+                    amended[step] = new.isdisjoint(stored) and not any(map(trained_weights, new))
         return {step: only_adds for step, only_adds in amended.items() if not self._is_of_other_run(step)}
 
     def _local_saves(self, steps: Iterable[int] | None = None) -> dict[int, tuple[int, int]]:
@@ -163,6 +163,9 @@ class TrainerRun:
         if ranks.rank == 0:
             save = StepSave(self._steps, step, keep)
             if folder.is_dir():
+                if self._owner(step) is None:
+                    # Before the upload, or a kill right after its commit would leave Trainer's own weights unrecorded.
+                    _folder.record_sent(folder, _folder.names_in(folder))
                 self._claim(step)
         stamps = _folder.upload(
             self._steps.client,
@@ -174,6 +177,8 @@ class TrainerRun:
             stored=stored,
         )
         self._stored = {step: stamps} if self._watches_disk else {}
+        if self._watches_disk and stamps:
+            _folder.record_sent(folder, stamps)
         self.newest = max(step, self.newest or 0)
         ranks.once(lambda: save.rotate(self._best(step)))
 

@@ -1,5 +1,6 @@
 """Random writes to one step of `Trainer`. After each, a job must resume with the state and the newest weights."""
 
+import contextlib
 import json
 import random
 import shutil
@@ -55,8 +56,8 @@ class History:
     def tensors(self) -> dict[str, torch.Tensor]:
         return {"weight": torch.tensor(self.weight)}
 
-    def start(self, disk: str) -> TrainerRun:
-        run = TrainerRun(Steps(Client(), self.path, _folder.LAYOUT), self.root / disk, None)
+    def start(self, disk: str, client: Client | None = None) -> TrainerRun:
+        run = TrainerRun(Steps(client or Client(), self.path, _folder.LAYOUT), self.root / disk, None)
         assert run.start(ALONE) == 1
         assert resumed_weight(run.folder(1)) == self.weight
         assert self.files <= set(_folder.names_in(run.folder(1)))
@@ -95,6 +96,21 @@ class History:
         (self.folder / name).write_text("{}")
         self.job.follow(ALONE, [1])
 
+    def export_and_kill(self) -> None:
+        """Lets a callback add weights, which must reach the bucket whenever the job is killed."""
+        self.restart()
+        if (self.folder / "pytorch_model.bin").exists() or not (self.folder / "model.safetensors").exists():
+            return
+        self.job = self.start("job", client := Mortal(10**6))
+        torch.save(self.tensors(), self.folder / "pytorch_model.bin")
+        if self.random.random() < 0.7:
+            client._allowed = self.random.randrange(20)
+            with contextlib.suppress(Killed):
+                self.job.follow(ALONE, [1])
+        self.start("job")
+        self.restart()
+        assert all(Client().stat_many([f"{self.path}/1/pytorch_model.bin"]))
+
     def restart(self) -> None:
         self.job = self.start("job")
         self.job.follow(ALONE)
@@ -104,7 +120,7 @@ class History:
         self.start("elsewhere")
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(18))
 def test_step_keeps_its_state_and_gets_the_newest_weights(path: str, tmp_path: Path, seed: int) -> None:
     history = History(path, tmp_path, seed)
     actions = [
@@ -113,6 +129,7 @@ def test_step_keeps_its_state_and_gets_the_newest_weights(path: str, tmp_path: P
         history.save_variant,
         history.kill_and_repeat_variant,
         history.add_file,
+        history.export_and_kill,
         history.restart,
     ]
     for action in history.random.choices(actions, k=10):

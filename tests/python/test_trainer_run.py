@@ -3,7 +3,6 @@
 import itertools
 import json
 import os
-import time
 from pathlib import Path
 
 import pytest
@@ -34,7 +33,7 @@ def save(output: Path, step: int, text: str) -> None:
 
 def text_of(folder: str | Path) -> str:
     """Returns the text of a checkpoint, which must be the same in all its files."""
-    files = {name: data.decode() for name, data in contents(folder).items() if name != _folder.OWNER}
+    files = {name: data.decode() for name, data in contents(folder).items() if not name.startswith(".infinicache-")}
     text = json.loads(files.pop("trainer_state.json"))["text"]
     assert files == {"model.safetensors": text, "optimizer.pt": text}
     return text
@@ -94,9 +93,7 @@ def test_weights_of_other_callbacks_replace_none(
     (run := new_run(path, tmp_path)).start(ALONE)
     save(tmp_path, 1, "first")
     run.follow(ALONE)
-    (export := tmp_path / "checkpoint-1" / name).write_text("export")
-    # The file system's clock may not have moved since the upload.
-    os.utime(export, (time.time() + 1,) * 2)
+    (tmp_path / "checkpoint-1" / name).write_text("export")
     if is_killed:
         (run := new_run(path, tmp_path)).start(ALONE)
     run.follow(ALONE)

@@ -169,6 +169,16 @@ fn kept_files(manifest: &[u8]) -> BTreeSet<String> {
     rules::kept_files(manifest)
 }
 
+/// Returns "model" or "adapter" for a file of the weights that `Trainer` resumes from.
+#[pyfunction]
+fn trained_weights(name: &Bound<'_, PyString>) -> Option<&'static str> {
+    // The name of a local file need not be Unicode.
+    rules::TrainedWeights::of(&name.to_string_lossy()).map(|weights| match weights {
+        rules::TrainedWeights::Model => "model",
+        rules::TrainedWeights::Adapter => "adapter",
+    })
+}
+
 #[pyfunction]
 fn is_saved_index(index: &[u8]) -> bool {
     rules::is_saved_index(index)
@@ -221,5 +231,6 @@ pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(published_step, module)?)?;
     module.add_function(wrap_pyfunction!(recorded_files, module)?)?;
     module.add_function(wrap_pyfunction!(kept_files, module)?)?;
+    module.add_function(wrap_pyfunction!(trained_weights, module)?)?;
     module.add_function(wrap_pyfunction!(replaces_single_file, module)?)
 }

@@ -28,6 +28,7 @@ pub(super) mod names;
 mod stage;
 mod steps;
 
+pub use super::weights::TrainedWeights;
 pub use change::Change;
 pub(super) use commit_file::{CommitFile, SaveMetadata, StoredManifest};
 pub use commit_file::{is_saved_index, kept_files, recorded_files, replaces_single_file};

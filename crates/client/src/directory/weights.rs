@@ -45,6 +45,31 @@ pub(super) enum Role {
     Index,
 }
 
+/// The weights that `Trainer` resumes from. Those of one kind replace each other, in any form and format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TrainedWeights {
+    /// A whole model.
+    Model,
+    /// A PEFT adapter.
+    Adapter,
+}
+
+impl TrainedWeights {
+    /// Returns the weights to which the file `name` of a step belongs, as a single file, an index or a shard.
+    pub fn of(name: &str) -> Option<Self> {
+        let entry_point = EntryPoint::parse(name).map(|entry| entry.family);
+        let family = entry_point.or_else(|| Family::suggested_by(name))?;
+        if !family.directory.is_empty() || family.variant.is_some() || family.extension == GGUF {
+            return None;
+        }
+        match &*family.stem {
+            "model" | "pytorch_model" => Some(Self::Model),
+            ADAPTER => Some(Self::Adapter),
+            _ => None,
+        }
+    }
+}
+
 impl EntryPoint {
     /// Parses one of the names that [`Family::entry_points`] returns.
     pub(super) fn parse(name: &str) -> Option<Self> {
@@ -253,5 +278,34 @@ pub(super) fn required_rank(name: &str) -> Option<u8> {
             Role::Index => Some(2),
             Role::Single => Some(3),
         },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        TrainedWeights,
+        TrainedWeights::{Adapter, Model},
+    };
+
+    #[test]
+    fn trainer_resumes_from_the_default_variant_beside_its_state() {
+        for (name, expected) in [
+            ("model.safetensors", Some(Model)),
+            ("model.safetensors.index.json", Some(Model)),
+            ("model-00001-of-00002.safetensors", Some(Model)),
+            ("model-0123456789ab-00001-of-00002.safetensors", Some(Model)),
+            ("pytorch_model.bin", Some(Model)),
+            ("pytorch_model-00002-of-00002.bin", Some(Model)),
+            ("adapter_model.safetensors", Some(Adapter)),
+            ("adapter_model.bin", Some(Adapter)),
+            ("model.fp16.safetensors", None),
+            ("model-00001-of-00002.gguf", None),
+            ("ema/model.safetensors", None),
+            ("ema_model.safetensors", None),
+            ("training_args.bin", None),
+        ] {
+            assert_eq!(TrainedWeights::of(name), expected, "{name}");
+        }
     }
 }

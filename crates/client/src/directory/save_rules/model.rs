@@ -131,7 +131,8 @@ impl ModelSave {
             Folder::Complete(manifest, metadata) => {
                 let mut weights = BTreeSet::from_iter(weight_map.values().cloned());
                 weights.insert(INDEX.to_owned());
-                // After a failed lookup, the earlier shards stay stored, but no index names them.
+                // After a failed lookup, the earlier shards stay stored, but no index names them. Only a save may drop
+                // them by their names, because it writes all of its shards, and an upload may send just an index.
                 let family = EntryPoint::parse(INDEX).map(|index| index.family);
                 let mut outdated = manifest.files.clone();
                 outdated.retain(|name| Family::suggested_by(name) == family);
