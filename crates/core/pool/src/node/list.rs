@@ -209,6 +209,11 @@ impl NodeList {
         self.count(is_ready).values().any(|count| *count > 0)
     }
 
+    /// Returns the number of nodes per class that the platform can start, even if their last wake has failed.
+    pub fn startable(&self) -> BTreeMap<NodeClass, usize> {
+        self.count(|state| state.listed && state.ready)
+    }
+
     /// Returns the number of nodes per class in the pool.
     pub fn classes(&self) -> BTreeMap<NodeClass, usize> {
         self.count(|state| state.listed)

@@ -83,6 +83,17 @@ impl Room {
         nodes
     }
 
+    /// Like [`Self::max_capacities`], with the nodes that wait for their next wake. The room for kept objects allows
+    /// for lost nodes already, and a pin that one failed wake had refused would stay refused.
+    fn lasting_capacities(&self, class: NodeClass) -> Vec<u64> {
+        let mut nodes = self.max_capacities(class);
+        let startable = self.nodes.list().startable().remove(&class).unwrap_or(0);
+        if let Some(&smallest) = nodes.iter().min() {
+            nodes.resize(startable.max(nodes.len()), smallest);
+        }
+        nodes
+    }
+
     /// Returns the way to give the cache more room.
     pub fn advice(&self) -> RoomAdvice {
         let classes = self.placement.classes();
@@ -163,8 +174,12 @@ impl Room {
             .iter()
             .filter(|member| member.class == class)
             .count();
+        // Two nodes on one host suggest that there is no further host, but not while another node is still starting.
+        let usable = self.nodes.availability().usable_in(class);
+        let may_have_new_host = awake == AwakeHosts::of(&self.nodes, class).all.hosts()
+            || usable.iter().any(|node| node.waking);
         self.placement.grown_code(code, class) != code
-            && awake == AwakeHosts::of(&self.nodes, class).all.hosts()
+            && may_have_new_host
             && awake < self.max_capacities(class).len()
     }
 
@@ -194,7 +209,7 @@ impl Room {
         let mut room = 0;
         for class in self.placement.classes() {
             let grown = self.placement.grown_code(self.code, class);
-            room += kept::room(self.max_capacities(class), grown);
+            room += kept::room(self.lasting_capacities(class), grown);
         }
         let code = self.kept_code();
         let limit = room / code.data() as u64 * code.width() as u64;
@@ -216,7 +231,7 @@ impl Room {
     pub fn kept_code(&self) -> Code {
         let class = NodeClass::Memory;
         let code = self.placement.grown_code(self.code, class);
-        code.for_nodes(self.max_capacities(class).len())
+        code.for_nodes(self.lasting_capacities(class).len())
             .unwrap_or(code)
     }
 
