@@ -150,7 +150,7 @@ class TestFiles(Fixtures):
             source = chooser.choice([*before, *fs.find(path, withdirs=True)[1:]])
             target = f"{path}/{chooser.choice([*directories, 'new'])}/"
             suffix = "" if source in before else chooser.choice(["", "/"])
-            options = chooser.choice([{}, {"recursive": True}, {"recursive": True, "maxdepth": 1}])
+            options: Any = chooser.choice([{}, {"recursive": True}, {"recursive": True, "maxdepth": 1}])
             print(source + suffix, target, options)
             try:
                 fs.mv(source + suffix, target, **options)
