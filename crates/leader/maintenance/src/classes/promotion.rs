@@ -18,6 +18,9 @@ use crate::{
 /// have no lease on them.
 const READER_GRACE: Duration = Duration::from_secs(60);
 
+/// How long the old chunks may outlast the removal of their page or extent.
+const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
 /// Promotes the objects that reads have made popular. Never returns.
 pub(crate) async fn run(cache: Maintenance) {
     loop {
@@ -54,12 +57,20 @@ async fn promote(cache: &Maintenance, object: Arc<Object>) {
     object.residence.forget_reads();
     match moved {
         Some(Ok(Moved::Rewritten)) if is_piece => {
-            task::spawn(async move {
-                time::sleep(READER_GRACE).await;
-                drop(object);
-            });
+            task::spawn(keep_for_readers(cache.clone(), object));
         }
         Some(Err(error)) => debug!(?object, %class, %error, "cannot promote an object"),
         _ => {}
     }
+}
+
+/// Keeps the chunks of `old` for [`READER_GRACE`], or until its key is gone. They would keep the nodes of an emptied
+/// cache running.
+async fn keep_for_readers(cache: Maintenance, old: Arc<Object>) {
+    let until_removed = async {
+        while cache.objects.stored(old.key()).is_some() {
+            time::sleep(REMOVAL_CHECK_INTERVAL).await;
+        }
+    };
+    let _ = time::timeout(READER_GRACE, until_removed).await;
 }
