@@ -1,7 +1,6 @@
 //! [`Room`]: how much the pool can hold. Pins and values with `evict=never` must fit even after nodes are lost.
 
 use std::{
-    iter,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
@@ -65,7 +64,8 @@ impl Room {
         capacities.map(|known| known.unwrap_or(estimate)).collect()
     }
 
-    /// Returns the capacities of the usable nodes of `class`, and then of those that Kubernetes has yet to provide.
+    /// Returns the capacities of the usable nodes of `class`, and then of those that wait for their next wake or that
+    /// Kubernetes has yet to provide.
     pub(super) fn max_capacities(&self, class: NodeClass) -> Vec<u64> {
         let size = self.nodes.platform().class_size(class);
         let mut nodes = self.node_capacities(class, self.presumed_capacity);
@@ -79,18 +79,10 @@ impl Room {
             .copied()
             .or(size.node_capacity)
             .unwrap_or(self.presumed_capacity);
-        nodes.extend(iter::repeat_n(each, size.nodes.saturating_sub(nodes.len())));
-        nodes
-    }
-
-    /// Like [`Self::max_capacities`], with the nodes that wait for their next wake. The room for kept objects allows
-    /// for lost nodes already, and a pin that one failed wake had refused would stay refused.
-    fn lasting_capacities(&self, class: NodeClass) -> Vec<u64> {
-        let mut nodes = self.max_capacities(class);
+        // The room for kept objects allows for lost nodes already, and a pin that one failed wake had refused would
+        // stay refused.
         let startable = self.nodes.list().startable().remove(&class).unwrap_or(0);
-        if let Some(&smallest) = nodes.iter().min() {
-            nodes.resize(startable.max(nodes.len()), smallest);
-        }
+        nodes.resize(nodes.len().max(size.nodes).max(startable), each);
         nodes
     }
 
@@ -209,7 +201,7 @@ impl Room {
         let mut room = 0;
         for class in self.placement.classes() {
             let grown = self.placement.grown_code(self.code, class);
-            room += kept::room(self.lasting_capacities(class), grown);
+            room += kept::room(self.max_capacities(class), grown);
         }
         let code = self.kept_code();
         let limit = room / code.data() as u64 * code.width() as u64;
@@ -231,7 +223,7 @@ impl Room {
     pub fn kept_code(&self) -> Code {
         let class = NodeClass::Memory;
         let code = self.placement.grown_code(self.code, class);
-        code.for_nodes(self.lasting_capacities(class).len())
+        code.for_nodes(self.max_capacities(class).len())
             .unwrap_or(code)
     }
 
