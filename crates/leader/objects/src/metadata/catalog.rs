@@ -256,12 +256,11 @@ impl Catalog {
 
     /// Queues the short extents of a head again, because the length of its value decides whether they count as small.
     fn reindex_short_extents(&self, head: &Object) {
-        let Some(list) = head.extents().filter(|list| list.is_composed()) else {
-            return;
-        };
-        for slice in list.slices(0..list.size(), usize::MAX) {
-            if slice.len() < SMALL_VALUE_BYTES {
-                self.reindex(slice.extent.key());
+        // The part of an upload does not tell the length of its value.
+        let list = head.extents();
+        if let Some(list) = list.filter(|list| list.is_composed() && list.upload().is_none()) {
+            for key in list.keys_of_short_slices(SMALL_VALUE_BYTES) {
+                self.reindex(&key);
             }
         }
     }

@@ -20,6 +20,7 @@ use std::{
     sync::{Arc, Weak},
 };
 
+use bytes::Bytes;
 use infinicache_membership::{
     label,
     list_label::{ListEntry, ListLabel},
@@ -150,6 +151,13 @@ impl ExtentList {
                 allowance: allowance.saturating_sub(cost),
             },
         }
+    }
+
+    /// Returns the stored keys of the extents from which the list takes fewer than `limit` bytes.
+    pub(crate) fn keys_of_short_slices(&self, limit: u64) -> Vec<Bytes> {
+        let all = self.shared.slices.lock();
+        let short = all[..self.count].iter().filter(|slice| slice.len() < limit);
+        short.map(|slice| slice.extent.key().clone()).collect()
     }
 
     /// Returns the first `limit` slices within `range`, in order. The newest piece that covers a
