@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import safetensors.torch
 import torch
-from harness import Killed, Mortal
+from harness import Cache, Killed, Mortal
 
 import infinicache.safetensors
 from infinicache import Client, _folder, _replacement
@@ -35,7 +35,8 @@ def resumed_weight(folder: Path) -> int:
 
 
 class History:
-    def __init__(self, path: str, root: Path, seed: int) -> None:
+    def __init__(self, cache: Cache, path: str, root: Path, seed: int) -> None:
+        self.cache = cache
         self.path, self.root, self.random = path, root, random.Random(seed)
         self.weight = 0
         self.files = {"optimizer.pt", _folder.TRAINER_STATE}
@@ -77,6 +78,22 @@ class History:
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(_replacement, "Lookup", fail_once)
             self.save_model()
+
+    def put_in_pieces(self) -> None:
+        """Uploads an index and its shard with a `put` for each. An index that arrives first replaces nothing."""
+        shard = f"model-{self.weight}.safetensors"
+        (folder := self.root / shard).mkdir()
+        safetensors.torch.save_file({"weight": torch.tensor(self.weight + 1)}, folder / shard)
+        (folder / INDEX).write_text(json.dumps({"weight_map": {"weight": shard}}))
+        first = [shard]
+        # Over another index, it would break a local directory too.
+        if not any(Client().stat_many([f"{self.path}/1/{INDEX}"])) and self.random.random() < 0.7:
+            first.insert(0, INDEX)
+        for name in first:
+            self.cache.run("put", f"s3://{self.path}/1", str(folder), "--include", name)
+            self.resume_elsewhere()
+        self.cache.run("put", f"s3://{self.path}/1", str(folder), "--include", INDEX)
+        self.weight += 1
 
     def save_variant(self, client: Client | None = None) -> None:
         (folder := self.root / "variant").mkdir(exist_ok=True)
@@ -121,11 +138,12 @@ class History:
 
 
 @pytest.mark.parametrize("seed", range(18))
-def test_step_keeps_its_state_and_gets_the_newest_weights(path: str, tmp_path: Path, seed: int) -> None:
-    history = History(path, tmp_path, seed)
+def test_step_keeps_its_state_and_gets_the_newest_weights(cache: Cache, path: str, tmp_path: Path, seed: int) -> None:
+    history = History(cache, path, tmp_path, seed)
     actions = [
         history.save_model,
         history.save_model_without_listing,
+        history.put_in_pieces,
         history.save_variant,
         history.kill_and_repeat_variant,
         history.add_file,

@@ -158,6 +158,18 @@ class Surprises(WithBuckets):
             self.check(f"put s3://results/1 {local} --include {pattern}")
             self.assertEqual(json.loads((step / ".manifest.json").read_bytes())["files"], expected, pattern)
 
+    def test_replaced_shards_leave_a_manifest_even_if_patterns_keep_them(self):
+        def model(shard):
+            return {"model.safetensors.index.json": json.dumps({"weight_map": {"weight": shard}}).encode(), shard: b""}
+
+        old, new = model("old.safetensors"), model("new.safetensors")
+        manifest = json.dumps({"id": "0" * 32, "files": [*old, "state"]}).encode()
+        step = write(self.origins["results"] / "1", {".manifest.json": manifest, "state": b""} | old)
+        self.start_cache()
+        self.check(f"put s3://results/1 {write(self.sandbox.directory(), new)} --exclude old*")
+        self.assertEqual(json.loads((step / ".manifest.json").read_bytes())["files"], [*new, "state"])
+        self.assertTrue((step / "old.safetensors").exists())
+
     def test_commas_separate_patterns(self):
         write(self.origins["models"] / "tiny", FILES)
         self.start_cache()
