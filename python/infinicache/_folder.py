@@ -46,8 +46,11 @@ def stamps_in(folder: Path) -> Stamps:
     stamps = {}
     for file in folder.rglob("*"):
         name = file.relative_to(folder).as_posix()
+        # A kill can leave the temporary file of `record_sent`.
+        if name in (MANIFEST, GUARD, RECORD, OWNER) or name.startswith(SENT):
+            continue
         with contextlib.suppress(FileNotFoundError):
-            if stat.S_ISREG((status := file.stat()).st_mode) and name not in (MANIFEST, GUARD, RECORD, OWNER, SENT):
+            if stat.S_ISREG((status := file.stat()).st_mode):
                 stamps[name] = status.st_mtime_ns, status.st_size
     return stamps
 
@@ -169,7 +172,9 @@ def download(
 
 def record_sent(folder: Path, names: Iterable[str]) -> None:
     """Records that the save in the bucket has, or has had, the files `names` of `folder`."""
-    (folder / SENT).write_text("\n".join(filter(trained_weights, names)), encoding="utf-8", errors="replace")
+    temporary = folder / f"{SENT}.{uuid.uuid4().hex}"
+    temporary.write_text("\n".join(filter(trained_weights, names)), encoding="utf-8", errors="replace")
+    temporary.replace(folder / SENT)
 
 
 def _replaced(folder: Path, stored: Collection[str]) -> set[str]:
