@@ -2,7 +2,9 @@
 
 import contextlib
 import http.client
+import json
 import os
+import random
 import select
 import socket
 import socketserver
@@ -83,6 +85,32 @@ class Warm(Case):
             cache.warm("--pin", "models/")
             result = cache.warm("hf://acme/sharded", "--jobs", "1", check=False)
             self.assertEqual(result.returncode, status, result.stdout)
+
+    def test_success_means_that_all_is_cached_whatever_the_room(self):
+        statuses = set()
+        for seed in range(8):
+            draw = random.Random(seed)
+            hub, origin = Hub(self.sandbox), self.sandbox.directory()
+            shards = {f"{number}.safetensors": draw.randbytes(4 * MIB) for number in range(draw.randint(3, 7))}
+            hub.add("acme/sharded", shards)
+            (origin / "sharded").mkdir()
+            for name, content in shards.items():
+                (origin / "sharded" / name).write_bytes(content)
+            (origin / "pinned").write_bytes(draw.randbytes(draw.choice([1, 24, 24]) * MIB))
+            flags = [*mirror_of("huggingface", hub), f"--bucket=models=file://{origin}"]
+            if limit := draw.choice([None, "4MiB", "8MiB", "1GiB"]):
+                flags += [f"--store={self.sandbox.directory()}", f"--store-max-bytes={limit}"]
+            cache = self.start(*flags, pool="--nodes 4 --data 2 --parity 1 --memory 16MiB").wake()
+            cache.warm("--pin", "models/pinned")
+            name = draw.choice(["hf://acme/sharded", "hf://acme/sharded", "models/sharded/"])
+            result = cache.warm(name, "--jobs", str(draw.randint(1, 2)), check=False)
+            statuses.add(result.returncode)
+            if result.returncode == 0:
+                total = json.loads(cache.command("cached", name, "--json").stdout)["total"]
+                found = total["cached_bytes"] + total["parked_bytes"]
+                self.assertEqual(found, len(shards) * 4 * MIB, f"seed {seed}: {result.stdout}")
+            cache.process.terminate()
+        self.assertEqual(statuses, {0, 5})
 
     def test_content_that_cannot_be_checked_is_a_failure(self):
         origin = self.sandbox.directory()
