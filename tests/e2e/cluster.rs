@@ -38,6 +38,7 @@ use tokio::{
 
 use crate::{
     exposition::Metrics,
+    outside::infinicache,
     processes::{DEADLINE, ports},
     random::Random,
     resp::Raw,
@@ -183,6 +184,16 @@ impl Cluster {
     /// Opens a connection that sends exactly the bytes that the test provides.
     pub(crate) async fn raw(&self) -> Raw {
         Raw::connect(self.redis).await
+    }
+
+    /// Runs `infinicache` with the arguments in `line` against this cache, and returns its output. It must succeed.
+    pub(crate) async fn run(&self, line: &str) -> String {
+        let server = self.address().to_string();
+        let mut command = tokio::process::Command::new(infinicache());
+        command.args(line.split(' ')).args(["--server", &server]);
+        let output = command.output().await.unwrap();
+        assert!(output.status.success(), "{line}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
     }
 
     /// Returns the proxy's metrics.

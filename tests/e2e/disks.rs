@@ -10,7 +10,6 @@ use serde_json::Value as Json;
 use crate::{
     cluster::{Cluster, Options, dbsize, until},
     minio::Minio,
-    outside::infinicache,
     processes::{kill, ports},
     replicas::roles,
     scratch::Scratch,
@@ -73,18 +72,9 @@ impl Setup {
         }
     }
 
-    async fn run(&self, line: &str) -> String {
-        let server = self.cluster.address().to_string();
-        let mut command = tokio::process::Command::new(infinicache());
-        command.args(line.split(' ')).args(["--server", &server]);
-        let output = command.output().await.unwrap();
-        assert!(output.status.success(), "{line}: {output:?}");
-        String::from_utf8(output.stdout).unwrap()
-    }
-
     /// Returns the bytes below `name` that are in memory, and those on disk.
     async fn whereabouts(&self, name: &str) -> [u64; 2] {
-        let listed = self.run(&format!("cached {name} --json")).await;
+        let listed = self.cluster.run(&format!("cached {name} --json")).await;
         let total = &serde_json::from_str::<Json>(&listed).unwrap()["total"];
         let [cached, disk] = ["cached_bytes", "disk_bytes"].map(|it| total[it].as_u64().unwrap());
         [cached - disk, disk]
@@ -137,8 +127,8 @@ async fn unread_content_moves_to_disk_and_loads_without_memory_nodes() {
     it.write_model("pinned", 1);
     fs::write(it.scratch.0.join("origin/pinned/config"), "{}").unwrap();
     it.write_model("read", 2);
-    it.run("warm --pin models/pinned/").await;
-    it.run("warm models/read/").await;
+    it.cluster.run("warm --pin models/pinned/").await;
+    it.cluster.run("warm models/read/").await;
     let values = [("files/parts", 12 * MIB), ("files/small", 100)]
         .map(|(key, size)| (key, Value::new(7, size)));
     it.s3.upload(values[0].0, &values[0].1).await;
@@ -147,7 +137,8 @@ async fn unread_content_moves_to_disk_and_loads_without_memory_nodes() {
     assert_eq!(it.whereabouts("models").await, [0, 3 * SHARD + 2]);
     assert_eq!(it.whereabouts("files").await, [0, 12 * MIB + 100]);
     assert!(
-        it.run("cached models/pinned")
+        it.cluster
+            .run("cached models/pinned")
             .await
             .contains("pinned, on disk")
     );
@@ -202,7 +193,7 @@ async fn model_that_many_read_returns_to_memory_without_displacing_others() {
     })
     .await;
     it.write_model("large", 12);
-    it.run("warm models/large/").await;
+    it.cluster.run("warm models/large/").await;
     it.until_at("models", [0, 12 * SHARD]).await;
     it.s3.upload("files/hot", &Value::new(1, 20 * MIB)).await;
 
@@ -239,7 +230,7 @@ async fn full_disks_leave_only_copies_in_memory() {
     .await;
     // That the disks have something that can be fetched again must not allow a move to evict anything else.
     fs::write(it.scratch.0.join("origin/config"), "{}").unwrap();
-    it.run("warm --pin models/config").await;
+    it.cluster.run("warm --pin models/config").await;
     it.until_at("models", [0, 2]).await;
     for number in 0..30 {
         it.s3
@@ -263,7 +254,7 @@ async fn full_disks_leave_only_copies_in_memory() {
 async fn small_values_take_only_a_share_of_the_disks_chunks() {
     let it = Setup::start("", |up| up.env("INFINICACHE_DEMOTE_AFTER", "1s")).await;
     it.write_model("read", 4);
-    it.run("warm models/read/").await;
+    it.cluster.run("warm models/read/").await;
     it.until_at("models", [0, 4 * SHARD]).await;
     let chunks_and_limit = async || {
         let nodes = it.cluster.pool().await.nodes.into_iter();
@@ -375,7 +366,7 @@ async fn large_values_move_to_disk_after_small_ones_have_filled_the_memory() {
 async fn replaced_disk_node_gets_the_chunks_of_its_predecessor() {
     let it = Setup::start("", |up| up.env("INFINICACHE_DEMOTE_AFTER", "1s")).await;
     it.write_model("read", 4);
-    it.run("warm models/read/").await;
+    it.cluster.run("warm models/read/").await;
     it.until_at("models", [0, 4 * SHARD]).await;
     let nodes = it.cluster.pool().await.nodes;
     let disks = nodes.iter().filter(|node| !node.class.is_memory());
@@ -395,7 +386,7 @@ async fn replaced_disk_node_gets_the_chunks_of_its_predecessor() {
 async fn failing_disk_is_named_and_its_units_are_rebuilt() {
     let it = Setup::start("", |up| up.env("INFINICACHE_DEMOTE_AFTER", "1s")).await;
     it.write_model("read", 4);
-    it.run("warm models/read/").await;
+    it.cluster.run("warm models/read/").await;
     it.until_at("models", [0, 4 * SHARD]).await;
     let nodes = it.cluster.pool().await.nodes;
     let disks = nodes.iter().filter(|node| !node.class.is_memory());
@@ -429,7 +420,7 @@ async fn damaged_disks_lose_values_visibly_and_hide_nothing_of_an_origin() {
         fs::write(it.scratch.0.join(format!("origin/{size}")), value.bytes()).unwrap();
         it.s3.put(&format!("files/{size}"), value).await;
     }
-    it.run("warm --pin models/").await;
+    it.cluster.run("warm --pin models/").await;
     let total = SIZES.iter().sum();
     it.until_at("models", [0, total]).await;
     it.until_at("files", [0, total]).await;
