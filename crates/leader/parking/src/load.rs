@@ -30,7 +30,10 @@ impl Parking {
         stall_point("read_log").await;
         let rank = |key: &[u8]| {
             let key = self.objects.classify(key);
-            let loss = self.objects.retention().loss_of_key(key).in_store(key.role);
+            let mut loss = self.objects.retention().loss_of_key(key);
+            if !fail_point("full_store_keeps_pins") {
+                loss = loss.in_store(key.role);
+            }
             (!loss.is_irreplaceable()).then_some(loss as u8)
         };
         let (writer, index) = match LogWriter::open(log, &rank).await {

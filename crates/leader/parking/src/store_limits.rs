@@ -261,7 +261,8 @@ impl Victims {
     }
 }
 
-/// Evicts a parked object, or withdraws the backup of any other. Returns `false` if `object` is no longer current.
+/// Evicts a parked object, or withdraws the backup of any other. Returns `false` if it stays in the store, because it
+/// is no longer current or cannot be evicted now, as while its key is locked.
 fn remove_from_store(cache: &Parking, object: &Arc<Object>) -> bool {
     if object.residence.is_parked() {
         cache.objects.discard(object, "evicted")

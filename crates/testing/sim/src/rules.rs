@@ -303,6 +303,11 @@ pub const RULES: &[Rule] = &[
         "a value whose chunk no disk takes is rewritten on fewer disks or in memory",
     ),
     rule(
+        "full_store_keeps_pins",
+        Directed::CrowdedStore,
+        "a proxy that must free space to open the backing store does not delete the list of pins",
+    ),
+    rule(
         "full_successor_is_passed",
         Directed::BacklogResize,
         "a chunk that is never evicted goes to another node if the successor of its own has no room",

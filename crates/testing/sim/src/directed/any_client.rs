@@ -10,16 +10,29 @@ use tokio::time::timeout;
 use tracing::info;
 
 use crate::{
-    directed::hosts::Outcome,
+    directed::hosts::{Outcome, eventually},
     draw::{one_of, pick},
     history::BUCKET,
     redis::Redis,
     s3::{Request, bucket_client, completion_document},
+    values::stamped,
     world::{Run, World},
 };
 
 /// How long a client waits. It is longer than the cache's own timeouts for hung nodes.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// Stores a value of `size` bytes that is stamped with `number`, until that succeeds. Returns the key and the value.
+pub(super) async fn write_stamped(
+    world: &World,
+    key: String,
+    number: u64,
+    size: u64,
+) -> Outcome<(String, Vec<u8>)> {
+    let value = stamped(number, size as usize);
+    eventually(|| write(world, &key, value.clone().into())).await?;
+    Ok((key, value))
+}
 
 /// Stores `value`. After an error the outcome is unknown.
 pub(super) async fn write(world: &World, key: &str, value: Bytes) -> Outcome {

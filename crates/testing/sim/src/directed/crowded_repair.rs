@@ -19,7 +19,6 @@ use crate::{
     history::BUCKET,
     platform,
     swarm::{Size, Swarm},
-    values::stamped,
     world::World,
 };
 
@@ -91,12 +90,8 @@ async fn fill(world: &Arc<World>) -> Outcome<Vec<(String, Vec<u8>)>> {
     let mut values = Vec::new();
     while left > 0 {
         let (number, size) = (values.len() as u64, range(70 << 10, 200 << 10));
-        let (key, value) = (
-            format!("{BUCKET}/value-{number}"),
-            stamped(number, size as usize),
-        );
-        eventually(|| client::write(world, &key, value.clone().into())).await?;
-        values.push((key, value));
+        let key = format!("{BUCKET}/value-{number}");
+        values.push(client::write_stamped(world, key, number, size).await?);
         left = left.saturating_sub(size);
     }
     Ok(values)

@@ -1,16 +1,18 @@
 //! A random scenario in which values and the pages of an origin compete for a backing store with a limit.
 //!
 //! The store could hold all values. So each must get a backup and keep it, however many pages are read meanwhile.
+//! Finally, a proxy may have to free space before it can open the store. That must not cost the list of pins.
 
-use std::sync::Arc;
+use std::{slice, sync::Arc};
 
 use infinicache_host::simulation::range;
+use infinicache_wire::pins::Pin;
 use redis_protocol::resp2::types::BytesFrame;
 
 use super::{
     any_client as client,
     hosts::{Outcome, eventually, send},
-    stage::pause,
+    stage::{instances, pause, start_after, until_open},
 };
 use crate::{
     draw::{chance, one_of},
@@ -18,7 +20,7 @@ use crate::{
     platform,
     swarm::{Size, StoreUse, Swarm},
     values::{bytes_of, stamped, value_id},
-    world::World,
+    world::{Run, World},
 };
 
 /// The number of the origin's objects, which have more pages together than any store holds.
@@ -47,7 +49,7 @@ pub(super) async fn run(world: Arc<World>) -> Outcome {
         origin.state().objects.insert(&name, content.into());
     }
     platform::start(&world);
-    platform::start_proxy(&world);
+    let run = platform::start_proxy(&world);
 
     let limit = world.swarm.store.map_or(0, |store| store.objects);
     let mut values = Vec::new();
@@ -71,8 +73,54 @@ pub(super) async fn run(world: Arc<World>) -> Outcome {
             return Err(format!("{key} is gone, although the store has room for it"));
         }
     }
+    if chance(70) {
+        restart_on_full_store(&world, &run).await?;
+    }
     send(&world, &[b"FLUSHALL"]).await?;
     Ok(())
+}
+
+/// Pins an object, kills all processes, and starts a proxy while other writers take the space that it frees.
+async fn restart_on_full_store(world: &Arc<World>, run: &Run) -> Outcome {
+    let store = world.bucket.as_ref().ok_or("no store")?;
+    let pin = Pin {
+        name: format!("{BUCKET}/{}", range(0, FILES)),
+        ..Pin::default()
+    };
+    // At the limit, the list would get no backup unless a value were parked.
+    send(world, &[b"DEL", b"value-0"]).await?;
+    set_pins(run, slice::from_ref(&pin)).await?;
+    pause(15_000, 15_001).await;
+
+    store.state().fill(-(range(0, 40) as isize));
+    for node in instances(world) {
+        platform::kill_node(world, &node);
+    }
+    let next = start_after(world, run);
+    pause(0, 30_000).await;
+    store.state().enlarge();
+    until_open(world, &next).await;
+
+    let pins = eventually(|| async {
+        let pins = platform::leader_client(&next).pins().await;
+        pins.map_err(|error| format!("cannot list the pins: {error}"))
+    });
+    if pins.await?.is_empty() {
+        return Err(format!("the pin of {} is gone", pin.name));
+    }
+    set_pins(&next, &[]).await?;
+    // A fetch for the pin would store its pages after the flush.
+    pause(3_000, 3_001).await;
+    Ok(())
+}
+
+async fn set_pins(run: &Run, pins: &[Pin]) -> Outcome {
+    eventually(|| async {
+        let leader = platform::leader_client(run);
+        let changed = leader.change_pins(|list| *list = pins.to_vec()).await;
+        changed.map_err(|error| format!("cannot change the pins: {error}"))
+    })
+    .await
 }
 
 /// Reads some of the origin's objects, with pauses that may be long enough for parking.

@@ -69,9 +69,8 @@ async fn write(
     let mut values = Vec::new();
     for number in 0..count {
         let key = format!("{PLAIN_BUCKET}/{name}-{number}");
-        let value = stamped(number, range(sizes.start, sizes.end) as usize);
-        eventually(|| client::write(world, &key, value.clone().into())).await?;
-        values.push((key, value));
+        let size = range(sizes.start, sizes.end);
+        values.push(client::write_stamped(world, key, number, size).await?);
     }
     Ok(values)
 }
