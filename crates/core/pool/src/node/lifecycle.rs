@@ -173,6 +173,12 @@ impl Lifecycle {
         self.backoff.has_failed() || self.is_unanswered
     }
 
+    /// Returns whether its wakes have failed for as long as a member may be unresponsive.
+    pub(crate) fn keeps_failing(&self, now: Instant) -> bool {
+        let since = self.backoff.failing_since();
+        since.is_some_and(|since| now >= since + self.timing.lost_after)
+    }
+
     /// Returns whether chunks can be placed on it, possibly after a wake.
     pub(crate) fn is_usable(&self, now: Instant) -> bool {
         // Even if its member is draining, a wake can start a successor.

@@ -209,9 +209,11 @@ impl NodeList {
         self.count(is_ready).values().any(|count| *count > 0)
     }
 
-    /// Returns the number of nodes per class that the platform can start, even if their last wake has failed.
+    /// Returns the number of nodes per class that the platform can start. A node whose wakes have only just begun to
+    /// fail still counts.
     pub fn startable(&self) -> BTreeMap<NodeClass, usize> {
-        self.count(|state| state.listed && state.ready)
+        let now = clock::now();
+        self.count(|state| state.listed && state.ready && !state.lifecycle.keeps_failing(now))
     }
 
     /// Returns the number of nodes per class in the pool.

@@ -310,6 +310,20 @@ fn wake_failure_after_connecting_is_ignored() {
 }
 
 #[test]
+fn node_keeps_failing_from_the_lost_timeout_until_it_joins() {
+    let start = Instant::now();
+    let mut lifecycle = Lifecycle::new(TIMING, 1);
+    for (elapsed, expected) in [(0, false), (5, false), (10, true), (15, true)] {
+        let now = start + seconds(elapsed);
+        assert_eq!(lifecycle.wanted(now), Some(LifecycleAction::Wake));
+        lifecycle.wake_failed(REFUSED, now);
+        assert_eq!(lifecycle.keeps_failing(now), expected, "{elapsed} s");
+    }
+    lifecycle.joined(OLD, FIRST, start + seconds(20));
+    assert!(!lifecycle.keeps_failing(start + seconds(20)));
+}
+
+#[test]
 fn wake_failure_is_reported_until_a_wake_succeeds() {
     let start = Instant::now();
     let mut lifecycle = Lifecycle::new(TIMING, 1);

@@ -14,6 +14,8 @@ const MAX_BACKOFF: Duration = Duration::from_secs(4);
 pub(crate) struct WakeBackoff {
     first: Duration,
     failures: u32,
+    /// The time of the first of the `failures`.
+    failing_since: Option<Instant>,
     failure: Option<WakeFailure>,
     retry_at: Option<Instant>,
     random: u64,
@@ -25,6 +27,7 @@ impl WakeBackoff {
         Self {
             first,
             failures: 0,
+            failing_since: None,
             failure: None,
             retry_at: None,
             random: seed,
@@ -41,6 +44,11 @@ impl WakeBackoff {
         self.failures > 0
     }
 
+    /// Returns the time of the first failure since the last success.
+    pub(super) fn failing_since(&self) -> Option<Instant> {
+        self.failing_since
+    }
+
     /// Returns whether the backoff has yet to elapse.
     pub(super) fn is_waiting(&self, now: Instant) -> bool {
         self.retry_at.is_some_and(|at| at > now)
@@ -55,6 +63,7 @@ impl WakeBackoff {
         let mut backoff = Backoff::new(self.first, MAX_BACKOFF).after(doublings);
         self.retry_at = Some(now + backoff.next_jittered(self.random_bits()));
         self.failures = self.failures.saturating_add(1);
+        self.failing_since.get_or_insert(now);
         self.failure = Some(failure);
     }
 
@@ -65,6 +74,7 @@ impl WakeBackoff {
 
     pub(super) fn succeeded(&mut self) {
         self.failures = 0;
+        self.failing_since = None;
         self.failure = None;
         self.retry_at = None;
     }
