@@ -162,13 +162,13 @@ class Surprises(WithBuckets):
         def model(shard):
             return {"model.safetensors.index.json": json.dumps({"weight_map": {"weight": shard}}).encode(), shard: b""}
 
-        old, new = model("old.safetensors"), model("new.safetensors")
+        old, new = model(shard := "model-00001-of-00002.safetensors"), model("new.safetensors")
         manifest = json.dumps({"id": "0" * 32, "files": [*old, "state"]}).encode()
         step = write(self.origins["results"] / "1", {".manifest.json": manifest, "state": b""} | old)
         self.start_cache()
-        self.check(f"put s3://results/1 {write(self.sandbox.directory(), new)} --exclude old*")
+        self.check(f"put s3://results/1 {write(self.sandbox.directory(), new)} --exclude {shard}")
         self.assertEqual(json.loads((step / ".manifest.json").read_bytes())["files"], [*new, "state"])
-        self.assertTrue((step / "old.safetensors").exists())
+        self.assertTrue((step / shard).exists())
 
     def test_commas_separate_patterns(self):
         write(self.origins["models"] / "tiny", FILES)

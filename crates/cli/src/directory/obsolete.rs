@@ -27,6 +27,11 @@ pub enum Deletion {
     Absent,
 }
 
+/// The context of an error that leaves replaced weights in the manifest with this key.
+#[derive(Debug, thiserror::Error)]
+#[error("{0} still names the replaced weights: repeat the upload")]
+struct StaleManifest(String);
+
 /// The deletion that follows an upload.
 #[derive(Debug)]
 pub struct Cleanup<'a> {
@@ -90,7 +95,8 @@ impl<'a> Cleanup<'a> {
     /// # Errors
     ///
     /// With [`Deletion::Absent`], if the listing, the read of an index or a delete fails. Otherwise, only if such a
-    /// failure is known to leave weights that a loader may take instead of the uploaded ones.
+    /// failure is known to leave weights that a loader may take instead of the uploaded ones, or if a manifest cannot be
+    /// updated.
     pub async fn run(mut self, deletion: Deletion) -> Result<()> {
         let listing = with_retries(async || self.store.names_under(self.prefix).await).await;
         let mut stored: BTreeSet<String> = match listing {
@@ -104,7 +110,9 @@ impl<'a> Cleanup<'a> {
         let result = self.delete(&mut stored, deletion).await;
         let rivals = self.plan.rivals(&stored);
         match result {
-            Err(error) if deletion == Deletion::Absent => return Err(error),
+            Err(error) if deletion == Deletion::Absent || error.is::<StaleManifest>() => {
+                return Err(error);
+            }
             Err(error) if !rivals.is_empty() => {
                 return Err(error.context(format!(
                     "a loader may take {} instead of the uploaded weights, whose cleanup has failed",
@@ -154,7 +162,8 @@ impl<'a> Cleanup<'a> {
                 ensure!(outcomes == [Some(true)], "cannot update {key}");
                 Ok(())
             };
-            with_retries(send).await?;
+            let sent = with_retries(send).await;
+            sent.with_context(|| StaleManifest(key.to_string()))?;
         }
         self.delete_names(&names, what).await?;
         for name in &names {

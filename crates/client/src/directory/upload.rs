@@ -225,10 +225,7 @@ impl UploadPlan {
             return Vec::new();
         }
         let models = self.replacement.models(&self.names, stored);
-        // Replaced shards leave the manifest even if patterns keep them stored, because a fetch may skip them.
-        let is_absent = |name: &str, _: &Family| !self.names.contains(name);
-        let mut outdated = self.replacement.replaced(&models, is_absent);
-        outdated.extend(obsolete.iter().cloned());
+        let obsolete = BTreeSet::from_iter(obsolete.iter().cloned());
         // An index without its shards replaces nothing. One with them brings those that an earlier upload has stored.
         let mut written = self.names.clone();
         written.retain(|name| !is_index(name));
@@ -242,8 +239,8 @@ impl UploadPlan {
                 let relative = names.iter().filter_map(|it| it.strip_prefix(directory));
                 BTreeSet::from_iter(relative.map(str::to_owned))
             };
-            let contents = manifest.amended(&below(&outdated), &below(&written))?;
-            (!outdated.contains(name)).then(|| (name.clone(), contents))
+            let contents = manifest.amended(&below(&obsolete), &below(&written))?;
+            (!obsolete.contains(name)).then(|| (name.clone(), contents))
         });
         amended.collect()
     }

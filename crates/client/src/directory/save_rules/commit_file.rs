@@ -8,7 +8,7 @@ use super::names::{INDEX, without_dot};
 use crate::directory::{
     indexes::{Index, without_bom},
     replacement::families_in,
-    weights::{EntryPoint, may_be_weights},
+    weights::{EntryPoint, Family, may_be_weights},
 };
 
 /// The entries that a save adds to the metadata of its index, beside those of other programs.
@@ -87,9 +87,11 @@ impl StoredManifest {
     }
 }
 
-/// Returns the `files` of a save other than the `deleted` ones, and the entry points of the models that are `written`.
+/// Returns the `files` of a save other than the `deleted` ones, and the earlier weights of the models that are `written`.
 ///
 /// A `.bin` model stays stored beside new safetensors, but must leave the manifest, because `Trainer` would prefer it.
+/// Shards stay stored if patterns exclude them, if a lookup has failed, or if an interrupted upload has overwritten their
+/// index. They must leave too, because a fetch skips those of an earlier save, and the step would look damaged.
 pub(super) fn remaining_files(
     files: &BTreeSet<String>,
     deleted: &BTreeSet<String>,
@@ -97,7 +99,9 @@ pub(super) fn remaining_files(
 ) -> BTreeSet<String> {
     let families = BTreeSet::from_iter(families_in(written));
     let is_outdated = |name: &&String| {
-        let forms = EntryPoint::parse(name).map(|entry| entry.family.with_preferred());
+        let family = EntryPoint::parse(name).map(|entry| entry.family);
+        let family = family.or_else(|| Family::suggested_by(name));
+        let forms = family.map(|family| family.with_preferred());
         forms.is_some_and(|forms| forms.iter().any(|family| families.contains(family)))
     };
     let remaining = files.difference(deleted).filter(|name| !is_outdated(name));

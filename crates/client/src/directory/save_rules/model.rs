@@ -12,11 +12,7 @@ use super::{
     names::{GUARD, INDEX, MANIFEST, SINGLE_FILE, is_inside, save_id, shard_name, without_dot},
 };
 use crate::{
-    directory::{
-        digest::sha256,
-        indexes::StoredIndex,
-        weights::{EntryPoint, Family},
-    },
+    directory::{digest::sha256, indexes::StoredIndex},
     error::{Error, ErrorKind},
 };
 
@@ -131,12 +127,7 @@ impl ModelSave {
             Folder::Complete(manifest, metadata) => {
                 let mut weights = BTreeSet::from_iter(weight_map.values().cloned());
                 weights.insert(INDEX.to_owned());
-                // After a failed lookup, the earlier shards stay stored, but no index names them. Only a save may drop
-                // them by their names, because it writes all of its shards, and an upload may send just an index.
-                let family = EntryPoint::parse(INDEX).map(|index| index.family);
-                let mut outdated = manifest.files.clone();
-                outdated.retain(|name| Family::suggested_by(name) == family);
-                let amended = manifest.amended(&(&earlier.replaced | &outdated), &weights);
+                let amended = manifest.amended(&earlier.replaced, &weights);
                 changes.extend(amended.map(|contents| Change::Put {
                     path: self.path(MANIFEST),
                     contents,
