@@ -274,16 +274,18 @@ impl Listing {
     ) -> Result<(), Error> {
         let index = format!("{directory}{INDEX}");
         let weights = self.weights_in(directory);
-        // A spare may have taken the place of the index.
-        let commit = commits.get(&index).filter(|_| {
-            self.files
-                .get(&index)
-                .is_some_and(|file| !file.path.ends_with(&format!("{SPARE}{INDEX}")))
-        });
-        let is_indexed = |file: &String| match commit {
-            Some(CommitFile::Index { shards, .. }) => shards.contains(file),
-            _ => false,
+        // A spare may have taken the place of the index, and then has its shards too.
+        let is_of_spare = |file: &str| {
+            let entry = self.files.get(&format!("{directory}{file}"));
+            entry.is_some_and(|entry| entry.path.ends_with(&format!("{SPARE}{file}")))
         };
+        let has_own_index = self.files.contains_key(&index) && !is_of_spare(INDEX);
+        let commit = commits.get(&index).filter(|_| has_own_index);
+        let is_indexed = |file: &&String| match commit {
+            Some(CommitFile::Index { shards, .. }) => shards.contains(*file),
+            _ => is_of_spare(file),
+        };
+        let unindexed = Vec::from_iter(weights.iter().filter(|file| !is_indexed(file)));
         // Weights in another format may have been uploaded over the leftovers of a save.
         let is_other_model =
             |name: &String| !name.contains('/') && EntryPoint::parse(name).is_some();
@@ -297,7 +299,7 @@ impl Listing {
         let version = self.weights_version(directory);
         // One shard of each save that the index does not name.
         let mut orphans = BTreeMap::new();
-        for file in weights.iter().filter(|file| !is_indexed(file)) {
+        for file in unindexed {
             if let Some(id) = save_of(file) {
                 let name = format!("{directory}{file}");
                 self.files.remove(&name);
