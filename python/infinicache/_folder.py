@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import filecmp
 import glob
 import mmap
 import os
@@ -14,6 +15,7 @@ import shutil
 import stat
 import tempfile
 import uuid
+import warnings
 from collections.abc import Callable, Collection, Iterable
 from pathlib import Path
 
@@ -32,8 +34,8 @@ LAYOUT = Layout(MANIFEST, lambda data: recorded_files(MANIFEST, data), SPARE, TR
 # The files by which the library and the callback for `Trainer` recognize their local directories.
 RECORD = ".infinicache.json"
 OWNER = ".infinicache-path"
-# The names of a local checkpoint's weights that have been in the bucket, one on each line.
-SENT = ".infinicache-sent"
+# The prefix of local weights that another save has replaced. Trainer would load an adapter from a subdirectory.
+REPLACED = ".infinicache-replaced-"
 
 # The time and the size of each file, by its name.
 Stamps = dict[str, tuple[int, int]]
@@ -46,8 +48,7 @@ def stamps_in(folder: Path) -> Stamps:
     stamps = {}
     for file in folder.rglob("*"):
         name = file.relative_to(folder).as_posix()
-        # A kill can leave the temporary file of `record_sent`.
-        if name in (MANIFEST, GUARD, RECORD, OWNER) or name.startswith(SENT):
+        if name in (MANIFEST, GUARD, RECORD, OWNER) or name.startswith(REPLACED):
             continue
         with contextlib.suppress(FileNotFoundError):
             if stat.S_ISREG((status := file.stat()).st_mode):
@@ -144,7 +145,7 @@ def download(
 ) -> None:
     """Replaces `folder` with these files of one save. After a failure, it is unchanged.
 
-    With `keeps_others`, the folder is a copy of that save, and its further files stay, other than replaced weights.
+    With `keeps_others`, the folder is a copy of that save, and its further files stay.
     """
     folder.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix=".download-", dir=folder.parent) as temporary:
@@ -153,38 +154,39 @@ def download(
         Source(client, directory, map(glob.escape, names), may_fall_back=False).fetch(str(new))
         (new / RECORD).unlink()
         # A fetch takes a copy of a save as it is, but training needs all of it.
-        # A job of release 0.5 takes `SENT` for a file of the checkpoint, and uploads it.
-        for name in sorted(set(names) - stamps_in(new).keys() - {SENT}):
-            raise evicted(directory, name)
-        record_sent(new, names)
-        others = stamps_in(folder).keys() - stamps_in(new).keys() - _replaced(folder, names) if keeps_others else ()
-        for name in others:
-            (new / name).parent.mkdir(parents=True, exist_ok=True)
-            try:
-                os.link(folder / name, new / name)
-            except OSError:
-                shutil.copy2(folder / name, new / name)
+        for name in sorted(names):
+            if not (new / name).is_file():
+                raise evicted(directory, name)
+        if keeps_others:
+            _link_others(folder, new)
         # Deleting it in place could leave something that looks complete.
         if folder.exists():
             folder.rename(Path(temporary, "old"))
         new.rename(folder)
 
 
-def record_sent(folder: Path, names: Iterable[str]) -> None:
-    """Records that the save in the bucket has, or has had, the files `names` of `folder`."""
-    temporary = folder / f"{SENT}.{uuid.uuid4().hex}"
-    temporary.write_text("\n".join(filter(trained_weights, names)), encoding="utf-8", errors="replace")
-    temporary.replace(folder / SENT)
-
-
-def _replaced(folder: Path, stored: Collection[str]) -> set[str]:
-    """Returns the local weights that the `stored` ones have replaced. One that was never sent is the only copy."""
-    try:
-        sent = (folder / SENT).read_text(encoding="utf-8", errors="replace").splitlines()
-    except FileNotFoundError:
-        return set()
-    kinds = set(map(trained_weights, stored))
-    return {name for name in sent if trained_weights(name) in kinds}
+def _link_others(old: Path, new: Path) -> None:
+    """Adds the files to `new` that only `old` has. Replaced weights get another name, or Trainer might prefer them."""
+    stored = stamps_in(new).keys()
+    others = stamps_in(old).keys() - stored
+    replaced: set[str] = set()
+    for kind in set(filter(None, map(trained_weights, others))):
+        # Only the bytes tell whether another save has replaced the weights, because it may have kept their names.
+        weights = [name for name in stored if trained_weights(name) == kind]
+        if not all((old / name).is_file() and filecmp.cmp(old / name, new / name, shallow=False) for name in weights):
+            replaced.update(name for name in others if trained_weights(name) == kind)
+    sources = {file.name: file.name for file in old.glob(f"{REPLACED}*")}
+    sources |= {REPLACED + name if name in replaced else name: name for name in others}
+    for target, source in sources.items():
+        (new / target).parent.mkdir(parents=True, exist_ok=True)
+        try:
+            os.link(old / source, new / target)
+        except OSError:
+            shutil.copy2(old / source, new / target)
+    if replaced:
+        # The last job may have died before it sent them, so they are not deleted.
+        text = f"another save has replaced the weights in {old}: the earlier ones now have the prefix {REPLACED}"
+        warnings.warn(text, stacklevel=2)
 
 
 def writes_for_disk(folder: Path, ranks: Group) -> bool:

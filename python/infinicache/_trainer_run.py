@@ -163,9 +163,6 @@ class TrainerRun:
         if ranks.rank == 0:
             save = StepSave(self._steps, step, keep)
             if folder.is_dir():
-                if self._owner(step) is None:
-                    # Before the upload, or a kill right after its commit would leave Trainer's own weights unrecorded.
-                    _folder.record_sent(folder, _folder.names_in(folder))
                 self._claim(step)
         stamps = _folder.upload(
             self._steps.client,
@@ -177,8 +174,6 @@ class TrainerRun:
             stored=stored,
         )
         self._stored = {step: stamps} if self._watches_disk else {}
-        if self._watches_disk and stamps:
-            _folder.record_sent(folder, stamps)
         self.newest = max(step, self.newest or 0)
         ranks.once(lambda: save.rotate(self._best(step)))
 

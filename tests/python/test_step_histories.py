@@ -81,10 +81,17 @@ class History:
 
     def put_in_pieces(self) -> None:
         """Uploads an index and its shard with a `put` for each. An index that arrives first replaces nothing."""
-        shard = f"model-{self.weight}.safetensors"
+        shard = self.random.choice([f"model-{self.weight}.safetensors", f"model-00001-of-{self.weight:05}.safetensors"])
         (folder := self.root / shard).mkdir()
         safetensors.torch.save_file({"weight": torch.tensor(self.weight + 1)}, folder / shard)
         (folder / INDEX).write_text(json.dumps({"weight_map": {"weight": shard}}))
+        if self.random.random() < 0.3:
+            # What a kill leaves before the cleanup. The user then repeats the command.
+            for name in shard, INDEX:
+                Client().put(f"{self.path}/1/{name}", (folder / name).read_bytes())
+            self.cache.run("put", f"s3://{self.path}/1", str(folder))
+            self.weight += 1
+            return
         first = [shard]
         # Over another index, it would break a local directory too.
         if not any(Client().stat_many([f"{self.path}/1/{INDEX}"])) and self.random.random() < 0.7:
@@ -114,9 +121,9 @@ class History:
         self.job.follow(ALONE, [1])
 
     def export_and_kill(self) -> None:
-        """Lets a callback add weights, which must reach the bucket whenever the job is killed."""
+        """Lets a callback add weights, which must survive a kill at any moment, and must not hide those of a later save."""
         self.restart()
-        if (self.folder / "pytorch_model.bin").exists() or not (self.folder / "model.safetensors").exists():
+        if (self.folder / "pytorch_model.bin").exists():
             return
         self.job = self.start("job", client := Mortal(10**6))
         torch.save(self.tensors(), self.folder / "pytorch_model.bin")
@@ -124,9 +131,19 @@ class History:
             client._allowed = self.random.randrange(20)
             with contextlib.suppress(Killed):
                 self.job.follow(ALONE, [1])
-        self.start("job")
-        self.restart()
-        assert all(Client().stat_many([f"{self.path}/1/pytorch_model.bin"]))
+        # A model's save over an interrupted replacement cannot keep the step, as the reference says.
+        is_interrupted = not all(Client().stat_many([f"{self.path}/1/{_folder.MANIFEST}"]))
+        if not is_interrupted and self.random.random() < 0.5:
+            self.random.choice([self.save_model, self.put_in_pieces])()
+            self.restart()
+            assert (self.folder / f"{_folder.REPLACED}pytorch_model.bin").exists()
+        else:
+            self.start("job")
+            self.restart()
+            self.resume_elsewhere()
+            assert (self.root / "elsewhere/checkpoint-1/pytorch_model.bin").exists()
+        if is_interrupted:
+            self.job.follow(ALONE, saved=1)
 
     def restart(self) -> None:
         self.job = self.start("job")
