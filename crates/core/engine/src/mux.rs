@@ -16,7 +16,7 @@ mod slots;
 use std::{
     future::poll_fn,
     pin::{Pin, pin},
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, atomic::Ordering::Relaxed},
     task::{Context, Poll, ready},
     time::{Duration, Instant},
 };
@@ -110,6 +110,11 @@ impl Mux {
     /// Returns whether the connection is closed.
     pub fn is_closed(&self) -> bool {
         self.shared().closed.is_cancelled()
+    }
+
+    /// Returns whether an error has closed the connection, rather than one of its ends.
+    pub fn has_failed(&self) -> bool {
+        self.shared().has_failed.load(Relaxed)
     }
 
     /// Returns when data was last received, or when the connection started if none was.

@@ -285,14 +285,25 @@ impl Admission {
         });
     }
 
-    /// Handles the end of a member's link.
-    pub(crate) fn unlinked(&self, member: &Arc<Member>) {
+    /// Handles the end of a member's link, which either `has_failed` or was closed by one of its ends.
+    pub(crate) fn unlinked(&self, member: &Arc<Member>, has_failed: bool) {
         let node = self.nodes.at(member.node);
         let mut action = None;
         // The member may already have reconnected over a new link, or a recovery has dropped this one.
         if member.drop_ended_link() {
             info!(node = %node.name, member = %member.id, "node disconnected");
-            action = node.state().lifecycle.unlinked(member.id, clock::now());
+            let lifecycle = &mut node.state().lifecycle;
+            // A node that exits closes its link. If the link breaks instead, the node continues to drain, and
+            // repeats its goodbye when it reconnects. Until then, another leader could use its chunks.
+            if has_failed
+                && !member.memory.is_empty()
+                && !fail_point("broken_link_is_no_exit")
+                && let Some(current) = lifecycle.current_if(member.id)
+            {
+                current.forget_bye();
+                member.set_left(false);
+            }
+            action = lifecycle.unlinked(member.id, clock::now());
         }
         // Wakes reach only the current instance, so a replaced one cannot be brought back.
         let is_replaced = node.state().lifecycle.current_if(member.id).is_none();

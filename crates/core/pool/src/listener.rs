@@ -91,7 +91,7 @@ async fn admit(
     let (admission, member) = (admission.clone(), admitted.member);
     task::spawn(async move {
         mux.closed().await;
-        admission.unlinked(&member);
+        admission.unlinked(&member, mux.has_failed());
     });
     Ok(())
 }

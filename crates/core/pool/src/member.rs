@@ -255,8 +255,8 @@ impl Member {
         self.left.load(Relaxed)
     }
 
-    pub(crate) fn leave(&self) {
-        self.left.store(true, Relaxed);
+    pub(crate) fn set_left(&self, has_left: bool) {
+        self.left.store(has_left, Relaxed);
     }
 
     /// Returns whether it has said goodbye and is empty, so that only its vote keeps it running.

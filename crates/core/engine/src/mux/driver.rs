@@ -8,7 +8,7 @@ use std::{
     pin::{Pin, pin},
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     task::{Context, Poll, ready},
     time::{Duration, Instant},
@@ -40,6 +40,8 @@ const READS_PER_POLL: usize = 32;
 pub(super) struct Shared {
     slots: Mutex<Slots>,
     pub(super) closed: CancellationToken,
+    /// True if an error has ended the connection. It is set before `closed`.
+    pub(super) has_failed: AtomicBool,
     started: Instant,
     /// The time of the last read, in microseconds since `started`.
     last_read_micros: AtomicU64,
@@ -50,6 +52,7 @@ impl Shared {
         Self {
             slots: Mutex::default(),
             closed: CancellationToken::new(),
+            has_failed: AtomicBool::new(false),
             started: clock::now(),
             last_read_micros: AtomicU64::new(0),
         }
@@ -132,6 +135,7 @@ impl Driver {
             }
         })
         .await;
+        shared.has_failed.store(ended.is_err(), Relaxed);
         debug!(?ended, "link closed");
     }
 

@@ -97,7 +97,7 @@ impl Departures {
                 if let Some(it) = node.state().lifecycle.current_if(member.id) {
                     it.record_bye();
                 }
-                member.leave();
+                member.set_left(true);
                 self.start_draining(member, reason.as_str());
             }
         }

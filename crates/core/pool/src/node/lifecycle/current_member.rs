@@ -70,4 +70,9 @@ impl CurrentMember {
         self.draining = true;
         self.said_bye = true;
     }
+
+    /// Records that the end of its link does not prove its exit. It stays draining.
+    pub(crate) fn forget_bye(&mut self) {
+        self.said_bye = false;
+    }
 }
