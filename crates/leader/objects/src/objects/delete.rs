@@ -5,10 +5,12 @@
 //! and those that do not acknowledge in time are removed from the view.
 
 use std::{
+    iter,
     sync::Arc,
     time::{Duration, Instant},
 };
 
+use futures_util::future::join_all;
 use infinicache_engine::{Error, HotCache};
 use infinicache_erasure::{Code, UNIT_MAX};
 use infinicache_host::{boxed, clock, fail_point, task};
@@ -440,6 +442,9 @@ impl Deletes {
 
     /// Removes the members that have not acknowledged the deletes of a key from the view.
     async fn remove_unacknowledged(&self, key_tombstones: &KeyTombstones) -> Result<(), Error> {
+        if !fail_point("queued_deletes_are_sent") {
+            self.delete_now(key_tombstones).await;
+        }
         let removed = self
             .membership
             .remove_unresponsive(&key_tombstones.pending_members())
@@ -449,6 +454,21 @@ impl Deletes {
         } else {
             Err(UNKNOWN_OUTCOME)
         }
+    }
+
+    /// Sends the outstanding deletes of a key to the members that are connected, and waits as long as healthy ones take.
+    ///
+    /// The deletes may still be queued behind others. Removing a member for that would spend parity without a failure.
+    async fn delete_now(&self, key_tombstones: &KeyTombstones) {
+        let removed = self.metadata.catalog.removals().own();
+        let delete = async |(chunk, member)| {
+            let request = iter::once((member, Request::Delete { chunk, removed }));
+            let replies = self.quorum.members.ask_concurrently(request).await;
+            if let [Some(Reply::Done { .. })] = replies[..] {
+                self.chunk_freed(chunk, member);
+            }
+        };
+        join_all(key_tombstones.chunks_left().into_iter().map(delete)).await;
     }
 
     /// Removes the members that hold up overdue tombstones from the view, and resends the deletes.
