@@ -39,7 +39,7 @@ const SURPLUS_PROXY_TIMEOUT: Duration = Duration::from_secs(20);
 const LEADING: Duration = Duration::from_secs(3);
 
 /// Maximum time since the last message of a healthy member, in milliseconds.
-const SILENCE_MS: u64 = 2_500;
+pub(crate) const SILENCE_MS: u64 = 2_500;
 
 /// Returns why the pool is unhealthy according to its leader, or `None` if it is healthy.
 pub(crate) async fn unsettled(world: &World) -> Option<String> {

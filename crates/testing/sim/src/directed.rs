@@ -194,6 +194,8 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::DeletedInRepair => departures::deleted_in_repair(world).await,
         Directed::ExpiryInRepair => departures::expiry_in_repair(world).await,
         Directed::Moved => departures::moved(world).await,
+        Directed::BrokenDrain => departures::broken_drain(world).await,
+        Directed::QueuedDelete => changes::queued_delete(world).await,
         Directed::Substitutes => departures::substitutes(world).await,
         Directed::AbandonedWrite => direct_links::abandoned_write(world).await,
         Directed::LateUnit => direct_links::late_unit(world).await,

@@ -378,9 +378,12 @@ fn cut_off(world: &Arc<World>, node: &Instance) {
     info!(instance = node.id, run = run.id, "node partitioned");
     let ends = [run_address(run.id), instance_address(node.id)];
     network::partition(ends[0], ends[1]);
+    // Its link stays dead after the partition, which the health check sees only once the node has been silent.
+    let noticed = sleep(Duration::from_millis(audit::SILENCE_MS));
     impair(world, async move {
         pause(50, 12_000).await;
         network::heal_partition(ends[0], ends[1]);
+        noticed.await;
     });
 }
 

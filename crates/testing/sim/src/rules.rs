@@ -68,6 +68,11 @@ pub const RULES: &[Rule] = &[
         "a blob is deleted only after its withdrawal is durable in the log",
     ),
     rule(
+        "broken_link_is_no_exit",
+        Directed::BrokenDrain,
+        "a draining member whose link breaks may reconnect, although it has said goodbye",
+    ),
+    rule(
         "bypass_waits_for_backlog",
         Directed::WriteBack,
         "a write that goes through waits for the earlier writes of its bucket",
@@ -601,6 +606,11 @@ pub const RULES: &[Rule] = &[
         "published_write_is_released",
         Directed::LostAfterFlush,
         "a write whose bytes are lost after its publication is read from the origin",
+    ),
+    rule(
+        "queued_deletes_are_sent",
+        Directed::QueuedDelete,
+        "a member is removed for a delete only after that has been sent to it",
     ),
     rule(
         "read_errors_end",

@@ -292,6 +292,10 @@ pub enum Directed {
     ExpiryInRepair,
     /// A chunk is evacuated from a departing node, which still holds it when the value is deleted.
     Moved,
+    /// The links of all holders of a value break while they hand it over.
+    BrokenDrain,
+    /// A key is deleted while the deletes of its expired value are still queued in the proxy.
+    QueuedDelete,
     /// Two nodes of a write fail, and their substitutes are chosen concurrently.
     Substitutes,
     /// A unit from the Rust client reaches a node after its write has finished without it.
@@ -508,6 +512,8 @@ impl Directed {
         Self::DeletedInRepair,
         Self::ExpiryInRepair,
         Self::Moved,
+        Self::BrokenDrain,
+        Self::QueuedDelete,
         Self::Substitutes,
         Self::LateUnit,
         Self::WrongUnits,
@@ -770,6 +776,8 @@ impl Directed {
             | Self::CrowdedStore
             | Self::SmallValues
             | Self::RandomSettings
+            | Self::BrokenDrain
+            | Self::QueuedDelete
             | Self::Uncommitted => Faults::Within,
             // These scenarios depend on an order of events that long random delays would break.
             Self::Overtaken

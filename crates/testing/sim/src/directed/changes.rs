@@ -13,7 +13,7 @@ use super::stage::{
 use crate::{
     clients::{self, spawn_command},
     draw::{chance, one_of},
-    history::Invocation,
+    history::{Completion, Invocation},
     platform::{self, kill_node, start_proxy},
     successor::witnesses,
     swarm::{Size, Swarm},
@@ -188,5 +188,17 @@ pub(super) async fn unstored_view(world: &Arc<World>) {
         kill_node(world, witness);
         let next = fail_over(world, &run).await;
         ask(world, &next, GET).await;
+    }
+}
+
+/// A value expires, and the key is deleted while the proxy has yet to send the deletes. All nodes are healthy.
+pub(super) async fn queued_delete(world: &Arc<World>) {
+    let run = begin(world).await;
+    ask(world, &run, set(0)).await;
+    let before_free = Barrier::new(&run.process, "let_go");
+    ask(world, &run, Invocation::Expire { key: 0, after: 200 }).await;
+    reached(&before_free).await;
+    if ask(world, &run, DELETE).await != Completion::Absent {
+        world.violation("a queued delete has made a request fail".into());
     }
 }

@@ -1,14 +1,19 @@
 //! Scenarios in which chunks move because nodes leave or are lost.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use infinicache_host::simulation::Barrier;
+use infinicache_socket::simulation as network;
 
 use super::stage::{
     DELETE, GET, ask, begin, fail_over, holders, instances, pause, reached, set, until_healthy,
 };
 use crate::{
-    clients::spawn_command, draw::one_of, history::Invocation, platform::kill_node, world::World,
+    clients::spawn_command,
+    draw::one_of,
+    history::Invocation,
+    platform::kill_node,
+    world::{Instance, World},
 };
 
 /// A value is deleted while one of its chunks is rebuilt.
@@ -66,6 +71,26 @@ pub(super) async fn moved(world: &Arc<World>) {
     )
     .await;
     ask(world, &run, DELETE).await;
+}
+
+/// All holders of a value have said goodbye, and their links break before they have handed it over.
+pub(super) async fn broken_drain(world: &Arc<World>) {
+    let run = begin(world).await;
+    ask(world, &run, set(0)).await;
+    let before = Barrier::new(&run.process, "complete_rebuilt");
+    let leaving = holders(world, 0);
+    leaving.iter().for_each(|node| node.term.cancel());
+    pause(300, 1_000).await;
+    for (id, ends) in network::connections() {
+        let has_end = |node: &Instance| ends.iter().any(|end| end.ip() == node.process.address());
+        if leaving.iter().any(has_end) {
+            network::sever(id, [Duration::from_millis(10); 2]);
+        }
+    }
+    pause(100, 1_000).await;
+    drop(before);
+    until_healthy(world).await;
+    ask(world, &run, GET).await;
 }
 
 /// Two nodes of a write fail, and their substitutes are chosen concurrently.
