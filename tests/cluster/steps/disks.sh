@@ -124,6 +124,8 @@ disks() {
     start_load --models "$model_bytes" --read-only
     expect "disk nodes with chunks" "$(disk_usage | wc -l)" -eq 8
     evict_disk_node
+    # While the leader changes, the mirror reads from the hub, which would look like lost content.
+    if is_led_from "$victim"; then victim=${killable_hosts[1]:-$victim}; fi
     mapfile -t old < <(occupied_disk_pods --field-selector "spec.nodeName=$victim")
     expect "disk nodes on $victim" "${#old[@]}" -ge 2
     begin=$EPOCHREALTIME
