@@ -121,7 +121,7 @@ class History:
         self.job.follow(ALONE, [1])
 
     def export_and_kill(self) -> None:
-        """Lets a callback add weights, which must survive a kill at any moment, and must not hide those of a later save."""
+        """Lets a callback add weights, which must survive any kill, and must not hide those of a later save."""
         self.restart()
         if (self.folder / "pytorch_model.bin").exists():
             return
