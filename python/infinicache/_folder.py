@@ -9,6 +9,7 @@ import contextlib
 import errno
 import filecmp
 import glob
+import itertools
 import mmap
 import os
 import shutil
@@ -94,8 +95,9 @@ def upload(
     if not holders:
         raise FileNotFoundError(errno.ENOENT, "no rank has this checkpoint", str(folder))
     share = [name for at, (name, found) in enumerate(holders.items()) if found[at % len(found)] == ranks.rank]
-    share = [name for name in share if name not in stored]
-    sent = [name for name in holders if name not in stored]
+    skipped = _without_shards_of(holders.keys() - stored, stored)
+    share = [name for name in share if name not in skipped]
+    sent = [name for name in holders if name not in skipped]
     last = set(filter(FolderSave.is_stored_last, share))
 
     # Only the first rank has these.
@@ -136,8 +138,20 @@ def upload(
     store(save, before_commit)
     if may_exist and not stored:
         ranks.once(lambda: apply(client, save.spare().delete()))
-    ranks.once(lambda: replacement.check(variant))
+    # Added files are never the weights that a load takes, even if they are another variant's.
+    if not stored:
+        ranks.once(lambda: replacement.check(variant))
     return stamps
+
+
+def _without_shards_of(added: Iterable[str], stored: Collection[str]) -> set[str]:
+    """Returns the `stored` files that need not be sent again with the `added` ones.
+
+    An index replaces all earlier shards of its model in the manifest, so it must be committed together with its own.
+    """
+    folders = {os.path.dirname(name) for name in added if FolderSave.is_stored_last(name)}
+    shards = (name for name in stored if "-of-" in name and not trained_weights(name))
+    return set(stored) - {name for name in shards if os.path.dirname(name) in folders}
 
 
 def download(
@@ -176,7 +190,11 @@ def _link_others(old: Path, new: Path) -> None:
         if not all((old / name).is_file() and filecmp.cmp(old / name, new / name, shallow=False) for name in weights):
             replaced.update(name for name in others if trained_weights(name) == kind)
     sources = {file.name: file.name for file in old.glob(f"{REPLACED}*")}
-    sources |= {REPLACED + name if name in replaced else name: name for name in others}
+    sources |= {name: name for name in others - replaced}
+    for name in replaced:
+        # An earlier restart may have set other weights aside under the same name.
+        targets = (f"{REPLACED}{f'{number}-' if number else ''}{name}" for number in itertools.count())
+        sources[next(target for target in targets if target not in sources)] = name
     for target, source in sources.items():
         (new / target).parent.mkdir(parents=True, exist_ok=True)
         try:

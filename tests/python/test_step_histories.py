@@ -120,6 +120,20 @@ class History:
         (self.folder / name).write_text("{}")
         self.job.follow(ALONE, [1])
 
+    def add_model_in_pieces(self) -> None:
+        """Lets a callback export another model in the background, while the step's new files are uploaded."""
+        self.restart()
+        number = len(self.files)
+        folder, variant = self.random.choice([(f"ema-{number}/", ""), ("", f".ema{number}")])
+        shards = [f"model{variant}-0000{index}-of-00002.safetensors" for index in (1, 2)]
+        index = json.dumps({"weight_map": dict(zip("ab", shards, strict=True))})
+        (self.folder / folder).mkdir(exist_ok=True)
+        for name in *shards, f"model.safetensors.index{variant}.json":
+            (self.folder / folder / name).write_text("{}" if name in shards else index)
+            self.files.add(folder + name)
+            if name not in shards or self.random.random() < 0.7:
+                self.job.follow(ALONE, [1])
+
     def export_and_kill(self) -> None:
         """Lets a callback add weights, which must survive any kill, and must not hide those of a later save."""
         self.restart()
@@ -135,7 +149,9 @@ class History:
         is_interrupted = not all(Client().stat_many([f"{self.path}/1/{_folder.MANIFEST}"]))
         if not is_interrupted and self.random.random() < 0.5:
             self.random.choice([self.save_model, self.put_in_pieces])()
+            exports = len(list(self.folder.glob(f"{_folder.REPLACED}*pytorch_model.bin")))
             self.restart()
+            assert len(list(self.folder.glob(f"{_folder.REPLACED}*pytorch_model.bin"))) == exports + 1
             assert (self.folder / f"{_folder.REPLACED}pytorch_model.bin").exists()
         else:
             self.start("job")
@@ -164,6 +180,7 @@ def test_step_keeps_its_state_and_gets_the_newest_weights(cache: Cache, path: st
         history.save_variant,
         history.kill_and_repeat_variant,
         history.add_file,
+        history.add_model_in_pieces,
         history.export_and_kill,
         history.restart,
     ]
