@@ -154,6 +154,18 @@ def test_put_fails_if_it_cannot_delete_what_hides_it(site: Site, source: str, tm
     assert site.files(source) == other | new
 
 
+@pytest.mark.parametrize("method", ["GET", "PUT"])
+def test_put_fails_if_it_cannot_update_a_manifest(site: Site, source: str, tmp_path: Path, method: str) -> None:
+    old = MODEL.files(1, 3)
+    site.store(source, old | {".manifest.json": json.dumps({"id": "0" * 32, "files": list(old)}).encode()})
+    write(tmp_path, new := MODEL.files(2, 2))
+    with site.refusing(lambda request: request.startswith(method) and "/.manifest.json" in request):
+        result = site.run("put", f"s3://{source}", tmp_path)
+    assert result.returncode and "may still name the replaced weights" in result.stderr, result.stderr
+    site.check("put", f"s3://{source}", tmp_path)
+    assert json.loads(site.files(source)[".manifest.json"])["files"] == sorted(new)
+
+
 @pytest.mark.parametrize(
     ("kept", "new", "flags"),
     [

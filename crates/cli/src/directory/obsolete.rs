@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, Error, Result, ensure};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use infinicache_client::directory::{UploadPlan, list_names};
+use infinicache_client::directory::{UploadPlan, list_names, save_rules::MANIFEST};
 
 use super::batch::with_retries;
 use crate::{
@@ -27,9 +27,9 @@ pub enum Deletion {
     Absent,
 }
 
-/// The context of an error that leaves replaced weights in the manifest with this key.
+/// The context of an error that may leave replaced weights in the manifest with this key.
 #[derive(Debug, thiserror::Error)]
-#[error("{0} still names the replaced weights: repeat the upload")]
+#[error("{0} may still name the replaced weights: repeat the upload")]
 struct StaleManifest(String);
 
 /// The deletion that follows an upload.
@@ -152,7 +152,11 @@ impl<'a> Cleanup<'a> {
         } = self;
         let files = plan.files_to_read(stored);
         let add = |name: &str, bytes: &[u8]| plan.add_stored_file(name, bytes);
-        read_files(*store, prefix, &files, add).await?;
+        let read = read_files(*store, prefix, &files, add).await;
+        match files.iter().find(|name| name.ends_with(MANIFEST)) {
+            Some(name) => read.with_context(|| StaleManifest(key_of(prefix, name).to_string()))?,
+            None => read?,
+        }
         let names = plan.obsolete(&prefix.to_text(), stored, deletion == Deletion::Absent);
         for (name, contents) in plan.amended_manifests(stored, &names) {
             let key = key_of(prefix, &name);
