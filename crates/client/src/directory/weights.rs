@@ -57,8 +57,7 @@ pub enum TrainedWeights {
 impl TrainedWeights {
     /// Returns the weights to which the file `name` of a step belongs, as a single file, an index or a shard.
     pub fn of(name: &str) -> Option<Self> {
-        let entry_point = EntryPoint::parse(name).map(|entry| entry.family);
-        let family = entry_point.or_else(|| Family::suggested_by(name))?;
+        let family = Family::of(name)?;
         if !family.directory.is_empty() || family.variant.is_some() || family.extension == GGUF {
             return None;
         }
@@ -114,6 +113,12 @@ fn parse_index<'a>(base: &'a str, extension: &str) -> Option<(&'a str, Option<&'
 }
 
 impl Family {
+    /// Returns the family of an entry point, or else the one that the name of a shard [suggests](Self::suggested_by).
+    pub(super) fn of(name: &str) -> Option<Self> {
+        let entry_point = EntryPoint::parse(name).map(|entry| entry.family);
+        entry_point.or_else(|| Self::suggested_by(name))
+    }
+
     /// Returns the family that a name with `-NUMBER-of-COUNT` suggests. It is a guess, for a shard whose index is not
     /// available, and must never cause a deletion.
     pub(super) fn suggested_by(name: &str) -> Option<Self> {

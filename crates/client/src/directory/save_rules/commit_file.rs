@@ -8,7 +8,7 @@ use super::names::{INDEX, without_dot};
 use crate::directory::{
     indexes::{Index, without_bom},
     replacement::families_in,
-    weights::{EntryPoint, Family, may_be_weights},
+    weights::{Family, may_be_weights},
 };
 
 /// The entries that a save adds to the metadata of its index, beside those of other programs.
@@ -99,9 +99,7 @@ pub(super) fn remaining_files(
 ) -> BTreeSet<String> {
     let families = BTreeSet::from_iter(families_in(written));
     let is_outdated = |name: &&String| {
-        let family = EntryPoint::parse(name).map(|entry| entry.family);
-        let family = family.or_else(|| Family::suggested_by(name));
-        let forms = family.map(|family| family.with_preferred());
+        let forms = Family::of(name).map(|family| family.with_preferred());
         forms.is_some_and(|forms| forms.iter().any(|family| families.contains(family)))
     };
     let remaining = files.difference(deleted).filter(|name| !is_outdated(name));
