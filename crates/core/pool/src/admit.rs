@@ -7,7 +7,7 @@ use infinicache_host::{clock, fail_point, task};
 use infinicache_membership::Epoch;
 use infinicache_socket::link::Binding;
 use infinicache_wire::{
-    ByeReason, LinkEncryption, Protocols, Reply, Request, RunId, Secret, UnknownFields,
+    ByeReason, LinkEncryption, MemberId, Protocols, Reply, Request, RunId, Secret, UnknownFields,
     handshake::{Hello, Welcome},
     view::PromiseInfo,
 };
@@ -59,6 +59,8 @@ enum AdmissionKind {
     New,
     /// It is a member that has reconnected.
     Known,
+    /// It is a member that has been replaced, and has reconnected to finish its drain.
+    Predecessor,
     /// It has been replaced, but may hold chunks from a previous leader.
     Replaced,
 }
@@ -97,8 +99,14 @@ impl Admission {
             .current()
             .filter(|it| it.instance == hello.instance)
             .map(|it| it.id);
+        let predecessor = self.members.of_instance(hello.instance).filter(|member| {
+            same.is_none()
+                && member.node == index
+                && member.is_draining()
+                && !member.memory.is_empty()
+        });
         // A member of an unlisted node may reconnect to be evacuated. New instances may not join.
-        if same.is_none() && !state.listed {
+        if same.is_none() && predecessor.is_none() && !state.listed {
             return Err(unknown());
         }
         if !hello.is_genuine(&self.secret.bound_to(binding)) {
@@ -117,6 +125,8 @@ impl Admission {
             Some(_) => state
                 .wake_sessions
                 .admits_again(&hello.session, hello.instance),
+            // The sessions now belong to its successor, which it must not displace.
+            None if predecessor.is_some() => true,
             None => state.wake_sessions.admits(&hello.session, hello.instance),
         };
         let is_replaced = !has_session && same.is_none() && state.lifecycle.current().is_some();
@@ -140,6 +150,9 @@ impl Admission {
         self.check_epoch(hello)?;
         if let Some(member) = same.and_then(|id| self.members.get(id)) {
             return Ok((member, AdmissionKind::Known));
+        }
+        if let Some(member) = predecessor {
+            return Ok((member, AdmissionKind::Predecessor));
         }
         let id = self.members.next_id();
         let member = Arc::new(Member::new(id, index, state.class, hello));
@@ -205,26 +218,36 @@ impl Admission {
             welcome,
         } = admitted;
         member.set_link(mux.link(member.id));
-        self.members.insert(member);
+        if *kind != AdmissionKind::Predecessor {
+            self.members.insert(member);
+        } else if !self.members.contains(member.id) {
+            // It was given up during the handshake, so the catalog no longer lists its chunks.
+            return member.disconnect();
+        }
         let node = self.nodes.at(member.node);
         info!(event = "node_joined", node = %node.name, member = %member.id, instance = %member.instance, ?kind, "node joined");
         self.metrics.node_joined();
         let action = match kind {
             AdmissionKind::Replaced => Some(LifecycleAction::Evacuate(member.id)),
+            AdmissionKind::Predecessor => None,
             AdmissionKind::New | AdmissionKind::Known => {
                 let lifecycle = &mut node.state().lifecycle;
                 lifecycle.joined(member.instance, member.id, clock::now())
             }
         };
-        if let Some(action) = action {
-            self.actions.act(member.node, action);
+        match action {
+            Some(LifecycleAction::Lost(replaced)) => self.lose_replaced(replaced),
+            Some(action) => self.actions.act(member.node, action),
+            None => {}
         }
         match kind {
             _ if self.prepare.is_recovering() => self.read_state(member, hello),
             AdmissionKind::New if welcome.fresh => self.join_once_empty(member),
             // Its contents are unknown, so it must be reconciled: requests in flight when its link
             // broke may or may not have arrived, or it may have been welcomed during recovery.
-            AdmissionKind::New | AdmissionKind::Known => self.membership.returned(member),
+            AdmissionKind::New | AdmissionKind::Known | AdmissionKind::Predecessor => {
+                self.membership.returned(member);
+            }
             // Recovery ended during the handshake, so its chunks can no longer be trusted.
             AdmissionKind::Replaced => self
                 .actions
@@ -293,25 +316,40 @@ impl Admission {
         if member.drop_ended_link() {
             info!(node = %node.name, member = %member.id, "node disconnected");
             let lifecycle = &mut node.state().lifecycle;
+            let now = clock::now();
             // A node that exits closes its link. If the link breaks instead, the node continues to drain, and
             // repeats its goodbye when it reconnects. Until then, another leader could use its chunks.
             if has_failed
+                && member.is_draining()
                 && !member.memory.is_empty()
                 && !fail_point("broken_link_is_no_exit")
-                && let Some(current) = lifecycle.current_if(member.id)
             {
-                current.forget_bye();
                 member.set_left(false);
+                member.expect_link(now + lifecycle.lost_after());
             }
-            action = lifecycle.unlinked(member.id, clock::now());
+            action = if member.has_left() {
+                lifecycle.exited(member.id)
+            } else {
+                lifecycle.unlinked(member.id, now)
+            };
         }
-        // Wakes reach only the current instance, so a replaced one cannot be brought back.
         let is_replaced = node.state().lifecycle.current_if(member.id).is_none();
-        let is_lost = is_replaced && member.link().is_none();
-        if let Some(action) = action.or(is_lost.then_some(LifecycleAction::Lost(member.id))) {
-            self.actions.act(member.node, action);
+        match action {
+            Some(action) => self.actions.act(member.node, action),
+            None if is_replaced && member.link().is_none() => self.lose_replaced(member.id),
+            None => {}
         }
         node.notify();
+    }
+
+    /// Gives up a replaced member that has no link, because wakes reach only its successor. If it may reconnect by
+    /// itself, `Predecessors` gives it up later.
+    fn lose_replaced(&self, id: MemberId) {
+        let member = self.members.get(id);
+        let may_reconnect = member.is_some_and(|member| member.may_reconnect(clock::now()));
+        if !may_reconnect || fail_point("predecessors_may_reconnect") {
+            self.actions.departures.lose(id);
+        }
     }
 
     /// Handles a member's goodbye message.

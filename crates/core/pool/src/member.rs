@@ -197,6 +197,17 @@ impl Member {
         ended
     }
 
+    /// Records that its link broke during its drain, and that it has until `deadline` to reconnect.
+    pub(crate) fn expect_link(&self, deadline: Instant) {
+        self.link.lock().expected_until = Some(deadline);
+    }
+
+    /// Returns whether it has no link, but must not be given up yet, even if it has been replaced.
+    pub(crate) fn may_reconnect(&self, now: Instant) -> bool {
+        let deadline = self.link.lock().expected_until;
+        deadline.is_some_and(|deadline| now < deadline) && !self.memory.is_empty()
+    }
+
     /// Closes the link.
     pub(crate) fn disconnect(&self) {
         self.link.lock().close();

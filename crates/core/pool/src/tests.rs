@@ -6,7 +6,7 @@ use std::{
 };
 
 use infinicache_wire::{
-    MemberId,
+    MemberId, NodeClass,
     control::{NodeState, WakeFailure},
 };
 use tokio::time;
@@ -55,6 +55,25 @@ async fn node_that_never_connects_is_reported() {
     .await;
     pool.awake().await;
     assert_eq!(pool.view().wake_failure, None);
+}
+
+#[tokio::test]
+async fn node_that_keeps_failing_provides_no_room_while_it_is_retried() {
+    let timing = LifecycleTimings {
+        lost_after: Duration::ZERO,
+        wake_deadline: Duration::from_millis(200),
+        ..TIMING
+    };
+    let pool = Pool::new(timing).await;
+    let availability = pool.nodes.availability();
+    assert_eq!(availability.providing_room(NodeClass::Memory).len(), 1);
+    pool.script.never_connects.store(true, Relaxed);
+    assert!(pool.ensure(Duration::from_millis(100)).await.is_none());
+    pool.until("the wake has failed, and may be retried", |pool| {
+        pool.view().wake_failure.is_some() && !availability.usable().is_empty()
+    })
+    .await;
+    assert!(availability.providing_room(NodeClass::Memory).is_empty());
 }
 
 #[tokio::test]

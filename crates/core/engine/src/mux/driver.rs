@@ -120,8 +120,9 @@ impl Driver {
                 };
                 // Read first: replies that have arrived count even after a write error or deadline.
                 match (writing.as_mut().poll(context), self.poll_read(context)) {
-                    (_, Poll::Ready(ended)) => return Poll::Ready(ended),
+                    // A socket reports a reset only once. If the write got it, the read sees an ordinary end.
                     (Poll::Ready(Err(error)), _) => return Poll::Ready(Err(error)),
+                    (_, Poll::Ready(ended)) => return Poll::Ready(ended),
                     _ => {}
                 }
                 let Some(alarm) = alarm else {

@@ -94,9 +94,6 @@ impl Departures {
             }
             // Treat an unknown reason as termination, which is the safe assumption.
             ByeReason::Terminated | ByeReason::Busy | ByeReason::Other(_) => {
-                if let Some(it) = node.state().lifecycle.current_if(member.id) {
-                    it.record_bye();
-                }
                 member.set_left(true);
                 self.start_draining(member, reason.as_str());
             }

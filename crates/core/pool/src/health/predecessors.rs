@@ -45,9 +45,11 @@ impl Predecessors {
             if node.state().lifecycle.current_if(member.id).is_some() {
                 continue;
             }
-            // A recovery has dropped its link, and it was replaced before it could reconnect.
+            // Its link has broken, or a recovery has dropped it.
             let Some(link) = member.link() else {
-                self.departures.lose(member.id);
+                if !member.may_reconnect(clock::now()) {
+                    self.departures.lose(member.id);
+                }
                 continue;
             };
             let silence = clock::now().saturating_duration_since(link.mux().heard().max(since));

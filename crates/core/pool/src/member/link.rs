@@ -15,6 +15,8 @@ pub(crate) struct MemberLink {
     current: Option<MuxLink>,
     /// The frames to send first on the next link, while there is none.
     ahead: Vec<Frame>,
+    /// The end of the wait for another link, if the last one broke during a drain.
+    pub(super) expected_until: Option<Instant>,
 }
 
 impl MemberLink {
@@ -40,6 +42,7 @@ impl MemberLink {
             link.mux().piggyback(frame, clock::now());
         }
         self.current = Some(link);
+        self.expected_until = None;
     }
 
     pub(crate) fn close(&mut self) {

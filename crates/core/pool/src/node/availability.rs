@@ -144,9 +144,17 @@ impl Availability {
     }
 
     /// Like [`Self::usable_in`], but includes the members whose disks refuse writes. They still hold their chunks.
+    ///
+    /// It leaves out the nodes that have long failed to wake, although each retry makes them usable for a while.
     pub fn providing_room(&self, class: NodeClass) -> Vec<Usable> {
+        let now = clock::now();
+        let is_dead = |node: &Usable| {
+            let entry = self.nodes.at(node.node);
+            let lifecycle = &entry.state().lifecycle;
+            lifecycle.active().is_none() && lifecycle.keeps_failing(now)
+        };
         let mut nodes = self.usable_or_refusing();
-        nodes.retain(|node| node.class == class);
+        nodes.retain(|node| node.class == class && !is_dead(node));
         nodes
     }
 

@@ -140,6 +140,11 @@ impl Lifecycle {
             .is_some_and(|it| now < it.last_seen + freshness)
     }
 
+    /// Returns how long a member may be unresponsive before it is suspected.
+    pub(crate) fn lost_after(&self) -> Duration {
+        self.timing.lost_after
+    }
+
     /// Returns a time within which a healthy member is heard from.
     pub(crate) fn max_silence(&self) -> Duration {
         self.timing
@@ -366,15 +371,18 @@ impl Lifecycle {
         is_lost
     }
 
-    /// Handles the loss of the member's link.
+    /// Handles the end of the link of a member that has announced its exit.
+    pub(crate) fn exited(&mut self, member: MemberId) -> Option<LifecycleAction> {
+        self.current_if(member)?;
+        self.phase = LifecyclePhase::Asleep;
+        Some(LifecycleAction::Lost(member))
+    }
+
+    /// Handles the loss of the link of a member that may still be running.
     pub(crate) fn unlinked(&mut self, member: MemberId, now: Instant) -> Option<LifecycleAction> {
         let it = self.current_if(member)?;
         it.linked = false;
         it.preflight = None;
-        if it.said_bye {
-            self.phase = LifecyclePhase::Asleep;
-            return Some(LifecycleAction::Lost(member));
-        }
         if it.draining {
             // Its pod was about to stop, and a wake would start another. The next tick sends one if
             // the member holds data.

@@ -16,8 +16,6 @@ pub(crate) struct CurrentMember {
     pub(super) pinged: Instant,
     pub(super) linked: bool,
     pub(super) draining: bool,
-    /// True if it has announced its exit, so that it is lost once its link closes.
-    pub(super) said_bye: bool,
     /// The send time of the pending preflight.
     pub(super) preflight: Option<Instant>,
 }
@@ -33,7 +31,6 @@ impl CurrentMember {
             pinged: now,
             linked: true,
             draining: false,
-            said_bye: false,
             preflight: None,
         }
     }
@@ -59,20 +56,8 @@ impl CurrentMember {
         self.preflight.take_if(|it| *it == sent).is_some()
     }
 
-    /// Records that Kubernetes is about to stop it. The process may not know that yet, and may
-    /// reconnect if its link breaks.
+    /// Records that it is about to exit. It may still reconnect if its link breaks.
     pub(crate) fn start_draining(&mut self) {
         self.draining = true;
-    }
-
-    /// Records that it has announced its exit.
-    pub(crate) fn record_bye(&mut self) {
-        self.draining = true;
-        self.said_bye = true;
-    }
-
-    /// Records that the end of its link does not prove its exit. It stays draining.
-    pub(crate) fn forget_bye(&mut self) {
-        self.said_bye = false;
     }
 }

@@ -458,13 +458,9 @@ fn draining_member_stays_draining_after_reconnect() {
 fn member_is_lost_on_disconnect_after_goodbye() {
     let (mut lifecycle, start) = active();
     lifecycle.current_if(FIRST).unwrap().start_draining();
-    lifecycle.current_if(FIRST).unwrap().record_bye();
     assert!(!stays(&lifecycle, FIRST));
     assert_eq!(lifecycle.wanted(start), Some(LifecycleAction::Wake));
-    assert_eq!(
-        lifecycle.unlinked(FIRST, start),
-        Some(LifecycleAction::Lost(FIRST))
-    );
+    assert_eq!(lifecycle.exited(FIRST), Some(LifecycleAction::Lost(FIRST)));
 }
 
 #[test]
