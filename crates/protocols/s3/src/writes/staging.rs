@@ -138,6 +138,8 @@ impl Staging {
     }
 
     /// Makes the staged `parts`, each with its ETag, the bytes of the object that has `etag`.
+    ///
+    /// Call this even if staging has failed, because the leader then fetches a pinned object itself.
     pub(crate) async fn fill(self, parts: Vec<(u16, String)>, etag: String) {
         let filling = task::spawn(async move {
             if let Err(error) = self.try_fill(&parts, &etag).await {
@@ -205,10 +207,10 @@ fn options() -> WriteOptions {
 }
 
 impl Staged {
-    /// Keeps the bytes, which the origin has accepted and given `etag`. Returns `false` if that fails.
-    pub(crate) async fn commit(self, etag: &str) -> bool {
+    /// Keeps the bytes, which the origin has accepted and given `etag`. If that fails, they are dropped.
+    pub(crate) async fn commit(self, etag: &str) {
         let Some(mut attempt) = self.0 else {
-            return true;
+            return;
         };
         let committing = async {
             let attributes = Attributes::new([(ETAG, unquoted(etag))]).ok()?;
@@ -217,7 +219,6 @@ impl Staged {
         };
         let version = clock::within(MAX_DELAY, committing).await.flatten();
         attempt.is_committed = version.is_some();
-        attempt.is_committed
     }
 }
 

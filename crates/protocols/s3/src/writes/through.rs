@@ -178,11 +178,11 @@ impl Through {
         let staged = staging.tee(part.unwrap_or(0), self.request.length, &mut content.stream);
         let response = self.respond(frames(content)).await?;
         let etag = header_text(response.headers(), header::ETAG);
-        if let Some(etag) = etag.map(str::to_owned)
-            && staged.commit(&etag).await
-            && part.is_none()
-        {
-            staging.fill(vec![(0, etag.clone())], etag).await;
+        if let Some(etag) = etag.map(str::to_owned) {
+            staged.commit(&etag).await;
+            if part.is_none() {
+                staging.fill(vec![(0, etag.clone())], etag).await;
+            }
         }
         Ok(response)
     }
@@ -330,9 +330,8 @@ impl Through {
         let (shown, etag) = self
             .invalidating(writing.boxed(), |_| StatusCode::OK)
             .await?;
-        if let Some((staging, staged)) = self.staging.zip(staged)
-            && staged.commit(&etag).await
-        {
+        if let Some((staging, staged)) = self.staging.zip(staged) {
+            staged.commit(&etag).await;
             staging.fill(vec![(0, etag.clone())], etag).await;
         }
         Ok(shown)
