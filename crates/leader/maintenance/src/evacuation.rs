@@ -60,7 +60,7 @@ pub(crate) async fn run(cache: Maintenance, limiter: RateLimiter, reencode_after
         let evacuated = evacuate(&cache, &object, reencode_after)
             .instrument(span)
             .await;
-        if object.is_degraded() {
+        if object.needs_repair() {
             cache.enqueue(&object, Damage::Degraded);
         }
         let bytes = match evacuated {

@@ -12,7 +12,7 @@ use std::{
 };
 
 use futures_util::{StreamExt, stream};
-use infinicache_host::{backoff::Backoff, clock};
+use infinicache_host::{backoff::Backoff, clock, fail_point};
 use infinicache_objects::{Object, WAKE_PERCENT};
 use infinicache_pool::Member;
 use infinicache_wire::{MemberId, NodeClass};
@@ -262,6 +262,7 @@ impl Balance {
         Some(Move {
             index,
             bytes,
+            source,
             target,
         })
     }
@@ -270,6 +271,12 @@ impl Balance {
         let object = object.upgrade().filter(|it| !it.is_dead())?;
         let _claim = cache.repairs.claim(&object)?;
         let it = self.plan(cache, &object)?;
+        // The members were listed before the batch. If one has failed since, each of its moves would time out in turn,
+        // and hold up writes that wait for room, as well as the repair and the eviction of the object.
+        let responds = |member: &Member| cache.nodes.availability().responds(member.id);
+        if !(responds(it.source) && responds(it.target) || fail_point("rebalancing_skips_silent")) {
+            return None;
+        }
         let targets = [(it.index, it.target.clone())];
         let moving = cache.relocate(&object, Destination::Members(&targets), Cause::Improvement);
         let moved = moving
@@ -286,5 +293,6 @@ impl Balance {
 struct Move<'a> {
     index: usize,
     bytes: u64,
+    source: &'a Arc<Member>,
     target: &'a Arc<Member>,
 }

@@ -34,7 +34,7 @@ pub(crate) async fn run(cache: Maintenance, limiter: RateLimiter, reencode_after
         let object = worker.next().await;
         let (started, work) = (clock::now(), limiter.begin());
         let urgent = object.chunks_left() <= object.code().data();
-        let is_too_wide = object.is_degraded() && is_too_wide(&cache, &object, reencode_after);
+        let is_too_wide = object.needs_repair() && is_too_wide(&cache, &object, reencode_after);
         let span = info_span!("repair", write = %object.write(), size = object.stored_size());
         let repaired = if is_too_wide || gains_parity(&cache, &object) {
             let refitting = refit::run(&cache, &object, Cause::Repair);
@@ -109,11 +109,13 @@ pub(crate) fn taken_nodes(holders: &[Option<Arc<Member>>]) -> Vec<usize> {
     staying.map(|member| member.node).collect()
 }
 
-/// Rebuilds an object's missing chunks and returns how many there were.
+/// Gives new members to the chunks of an object that need one, and returns how many were rebuilt.
 async fn repair(cache: &Maintenance, object: &Arc<Object>) -> Result<usize, Error> {
     let holders = cache.holders(object);
+    let to_repair = object.chunks_to_repair();
+    // The chunks of a lost member stay in the catalog until the view without it is committed.
     let missing: Vec<usize> = (0..holders.len())
-        .filter(|&index| holders[index].is_none())
+        .filter(|index| holders[*index].is_none() || to_repair.contains(index))
         .collect();
     if missing.is_empty() {
         return Ok(0);
@@ -144,8 +146,10 @@ async fn repair(cache: &Maintenance, object: &Arc<Object>) -> Result<usize, Erro
     };
     let targets: Vec<(usize, Arc<Member>)> = missing.iter().copied().zip(placed).collect();
     let rebuilding = cache.relocate(object, Destination::Members(&targets), Cause::Repair);
-    let Moved::Rebuilt(registered) = rebuilding.await? else {
-        return Ok(0);
+    let registered = match rebuilding.await? {
+        Moved::Rebuilt(registered) => registered,
+        Moved::Copied => vec![targets[0].0],
+        Moved::Rewritten | Moved::Gone => return Ok(0),
     };
     let geometry = ObjectRef(object.clone()).geometry();
     for index in &registered {

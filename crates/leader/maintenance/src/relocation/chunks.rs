@@ -47,15 +47,17 @@ pub(super) async fn copy(
 ) -> Option<bool> {
     let source = cache.holders(object).swap_remove(index)?;
     let reply = request_copy(cache, object, index, &source, target).await;
+    let is_copied = matches!(reply, Reply::Done { .. });
     let is_dead = object.is_dead();
-    if !is_dead && !matches!(reply, Reply::Done { .. }) {
+    // If the target is at fault, a rebuild would only time out too.
+    if !is_dead && !is_copied && cache.nodes.availability().responds(target.id) {
         let (from, to) = (source.id, target.id);
         debug!(%from, %to, ?reply, "direct chunk copy failed; rebuilding through the proxy");
         return None;
     }
     let registering = cache
         .chunks
-        .register_or_free(object, index, target, !is_dead);
+        .register_or_free(object, index, target, is_copied && !is_dead);
     Some(registering.await)
 }
 

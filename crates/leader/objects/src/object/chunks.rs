@@ -87,6 +87,22 @@ impl Object {
         self.chunks_left() < self.code().width()
     }
 
+    /// Returns the indexes of the chunks that need a new member: the missing ones, and those whose member has an earlier one.
+    ///
+    /// A new leader can find two chunks on one member, if the member got the second before it had freed the first.
+    pub fn chunks_to_repair(&self) -> Vec<usize> {
+        let holders = self.holders.lock();
+        let needs_member = |&index: &usize| {
+            holders[index] == NO_MEMBER || holders[..index].contains(&holders[index])
+        };
+        (0..holders.len()).filter(needs_member).collect()
+    }
+
+    /// Returns whether it has [chunks to repair](Self::chunks_to_repair).
+    pub fn needs_repair(&self) -> bool {
+        !self.chunks_to_repair().is_empty()
+    }
+
     /// Marks the chunks on `member` as missing, and returns whether there were any.
     pub fn lose(&self, member: MemberId) -> bool {
         let mut holders = self.holders.lock();

@@ -4,19 +4,15 @@
 //! is durable once fewer than k are left. Until then a tombstone tracks the outstanding members,
 //! and those that do not acknowledge in time are removed from the view.
 
-use std::{
-    iter,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
-use futures_util::future::join_all;
+use futures_util::{FutureExt, StreamExt, future::join_all, stream};
 use infinicache_engine::{Error, HotCache};
 use infinicache_erasure::{Code, UNIT_MAX};
 use infinicache_host::{boxed, clock, fail_point, task};
 use infinicache_membership::{
     delete_quorum::DeleteQuorum,
-    quorum_timeout::{CALL_TIMEOUT, QuorumTimeout},
+    quorum_timeout::{CALL_TIMEOUT, QuorumTimeout, STRAGGLER_TIMEOUT},
 };
 use infinicache_pool::{Member, Membership};
 use infinicache_wire::{ChunkId, MemberId, Reply, Request, Version, WriteId};
@@ -36,6 +32,10 @@ const LINGER: Duration = Duration::from_millis(25);
 
 /// How long the deletes of a completed upload's parts stay out of the completion's way.
 const CONSUMED_DELAY: Duration = Duration::from_millis(10);
+
+/// The number of keys whose overdue deletes are resent concurrently. A large eviction can leave a million, and a burst of
+/// those would itself make healthy members late.
+const PARALLEL_RETRIES: usize = 64;
 
 /// The way in which members dispose of a deleted object's chunks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -462,27 +462,32 @@ impl Deletes {
     async fn delete_now(&self, key_tombstones: &KeyTombstones) {
         let removed = self.metadata.catalog.removals().own();
         let delete = async |(chunk, member)| {
-            let request = iter::once((member, Request::Delete { chunk, removed }));
-            let replies = self.quorum.members.ask_concurrently(request).await;
-            if let [Some(Reply::Done { .. })] = replies[..] {
+            let link = self.quorum.members.get(member).and_then(|it| it.link());
+            let Some(link) = link else { return };
+            let request = Request::Delete { chunk, removed };
+            if let Reply::Done { .. } = link.call_within(request, STRAGGLER_TIMEOUT).await {
                 self.chunk_freed(chunk, member);
             }
         };
         join_all(key_tombstones.chunks_left().into_iter().map(delete)).await;
     }
 
-    /// Removes the members that hold up overdue tombstones from the view, and resends the deletes.
+    /// Resends the deletes of overdue tombstones, and removes the members that still hold them up from the view.
     ///
     /// A member that had no link at the first attempt may respond by now, and then keeps nothing
     /// that a new leader could recover.
-    pub(crate) fn retry_overdue(&self, now: Instant) {
-        for key_tombstones in self.metadata.tombstones.overdue(now, CALL_TIMEOUT) {
-            for (chunk, member) in key_tombstones.chunks_left() {
-                self.reclaimer.push(GcTask::Delete(chunk, member));
-            }
-            let deletes = self.clone();
-            task::spawn(async move { deletes.remove_unacknowledged(&key_tombstones).await });
-        }
+    pub(crate) async fn retry_overdue(&self) {
+        let overdue = self.metadata.tombstones.overdue(clock::now(), CALL_TIMEOUT);
+        let retrying = stream::iter(overdue).for_each_concurrent(
+            PARALLEL_RETRIES,
+            |key_tombstones| async move {
+                // An earlier key may have removed the same members. A failure is retried in the next round.
+                if !self.collect_tombstones(&key_tombstones) {
+                    let _ = self.remove_unacknowledged(&key_tombstones).await;
+                }
+            },
+        );
+        retrying.boxed().await;
     }
 
     /// Records that `member` has deleted or freed `chunk`.

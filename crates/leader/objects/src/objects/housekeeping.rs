@@ -14,7 +14,7 @@ use infinicache_wire::{ChunkId, MemberId, Reply, Request};
 use tokio::time;
 use tracing::{info, warn};
 
-use super::{Closed, Objects, extent_collection, reconcile::readmit};
+use super::{Objects, extent_collection, reconcile::readmit};
 use crate::{background_tasks::BackgroundTasks, gc_queue::GcTask, object::Object};
 
 /// The interval between checks for expired objects.
@@ -23,7 +23,7 @@ const EXPIRY_TICK: Duration = Duration::from_millis(200);
 /// The pause between checks for flushed values. It grows while deleting them fails.
 const FLUSH_PAUSE: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
 
-/// The interval between checks for idle writes and read leases.
+/// The interval between checks for idle writes, overdue deletes and read leases.
 const IDLE_TICK: Duration = Duration::from_secs(2);
 
 /// How long removing a lost member from the view may take before a warning is logged.
@@ -56,6 +56,7 @@ impl Objects {
         tasks.spawn(run_gc_tasks(self.clone(), enqueue));
         tasks.spawn(handle_pool_events(self.clone()));
         tasks.spawn(expire_idle(self.clone()));
+        tasks.spawn(retry_deletes(self.clone()));
         tasks.spawn(finish_flushes(self.clone()));
         tasks.spawn(extent_collection::run(self.clone(), take_unused));
     }
@@ -111,24 +112,27 @@ fn reconcile(cache: &Objects, member: MemberId) {
     }
 }
 
-/// The pause before a chunk is freed again, if that failed while the cache was still loading.
-const RETRY_WHILE_LOADING: Duration = Duration::from_millis(500);
+/// The pause before a request to free a chunk is repeated.
+const FREE_RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// Asks a member to free a chunk. A disconnected member is reconciled when it reconnects.
+/// Asks a member to free a chunk, until it replies or is lost.
+///
+/// Reconciliation does not replace this. It skips a member that reconnects before the cache opens, and finds only complete
+/// chunks. The others would take room for a minute that the leader counts as free, so writes would fail.
 async fn free_chunk(cache: &Objects, request: Request, chunk: ChunkId, member: MemberId) {
     stall_point("let_go").await;
-    loop {
-        let is_loading = cache.check_open() == Err(Closed::Loading);
-        if let Some(link) = cache.link(member)
-            && matches!(link.call(request.clone()).await, Reply::Done { .. })
-        {
-            return cache.shared.deletes.chunk_freed(chunk, member);
+    while cache.shared.nodes.members().contains(member) {
+        if let Some(link) = cache.link(member) {
+            match link.call(request.clone()).await {
+                Reply::Done { .. } => return cache.shared.deletes.chunk_freed(chunk, member),
+                Reply::Late | Reply::Unreachable => {}
+                _ => return,
+            }
         }
-        // A member that reconnects before the cache opens is not reconciled.
-        if !is_loading {
+        if fail_point("frees_are_repeated") {
             return;
         }
-        time::sleep(RETRY_WHILE_LOADING).await;
+        time::sleep(FREE_RETRY_PAUSE).await;
     }
 }
 
@@ -211,8 +215,16 @@ async fn finish_flushes(cache: Objects) {
     }
 }
 
-/// Removes expired values, enforces quotas and the capacity of disks, and times out idle writes, overdue deletes and read
-/// leases. Never returns.
+/// Retries overdue deletes. Never returns.
+async fn retry_deletes(cache: Objects) {
+    loop {
+        time::sleep(clock::until_tick(IDLE_TICK)).await;
+        cache.shared.deletes.retry_overdue().await;
+    }
+}
+
+/// Removes expired values, enforces quotas and the capacity of disks, and times out idle writes and read leases. Never
+/// returns.
 async fn expire_idle(cache: Objects) {
     let mut idle_at = clock::now();
     loop {
@@ -229,7 +241,6 @@ async fn expire_idle(cache: Objects) {
             if cache.check_open().is_ok() {
                 cache.shared.writes.reservations.shed_excess();
             }
-            cache.shared.deletes.retry_overdue(idle_at);
             cache.shared.metadata.read_leases.sweep(idle_at);
             cache.key_leases().sweep();
         }

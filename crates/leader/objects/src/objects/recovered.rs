@@ -89,7 +89,12 @@ impl Takeover {
                 self.holders.evacuate_if_draining(&object, member);
             }
             degraded += usize::from(object.is_degraded());
-            if object.is_degraded() || self.holders.has_reduced_parity(&object) {
+            let needs_repair = if fail_point("shared_member_is_repaired") {
+                object.is_degraded()
+            } else {
+                object.needs_repair()
+            };
+            if needs_repair || self.holders.has_reduced_parity(&object) {
                 self.holders.reclaimer.repair(object);
             }
         }
