@@ -43,13 +43,57 @@ pub(crate) const SILENCE_MS: u64 = 2_500;
 
 /// Returns why the pool is unhealthy according to its leader, or `None` if it is healthy.
 pub(crate) async fn unsettled(world: &World) -> Option<String> {
+    unsettled_with(world, 0).await
+}
+
+/// Like [`unsettled`], but expects exactly those values to lack parity that the pool has no room to re-encode.
+pub(crate) async fn unsettled_within_room(world: &World) -> Option<String> {
+    match timeout(CHECK_TIMEOUT * 10, count_too_large(world)).await {
+        Ok(Ok(too_large)) => unsettled_with(world, too_large).await,
+        Ok(Err(why)) => Some(why),
+        Err(_) => Some("the proxy does not respond".into()),
+    }
+}
+
+/// Returns the number of values that have all their chunks, but can never get the pool's parity: some node would need a
+/// chunk of both the old and the new form, and has room for only one.
+async fn count_too_large(world: &World) -> Result<u64, String> {
+    let swarm = &world.swarm;
+    let run = leader(world).await.ok_or("there is no proxy")?;
+    let text = |error: std::io::Error| error.to_string();
+    let mut redis = Redis::connect(run.redis()).await.map_err(text)?;
+    let mut count = 0;
+    for key in BTreeSet::from_iter(all_keys(world)) {
+        let reply = redis.ask(&[b"IC.LOCATE", key.as_bytes(), b"PEEK"]).await;
+        let BytesFrame::BulkString(json) = reply.map_err(text)? else {
+            continue;
+        };
+        let value: Located = serde_json::from_slice(&json).map_err(|it| it.to_string())?;
+        let both_chunks = value.size / u64::from(value.data) + value.size / swarm.data as u64;
+        count += u64::from(
+            usize::from(value.parity) < swarm.parity
+                && value.members.iter().all(Option::is_some)
+                && swarm.names < value.members.len() + swarm.data + swarm.parity
+                && both_chunks > swarm.node_memory,
+        );
+    }
+    Ok(count)
+}
+
+fn all_keys(world: &World) -> Vec<String> {
+    let mut keys = world.state().other_keys.clone();
+    keys.extend((0..KEYS + FILLERS).map(|key| world.key(key)));
+    keys
+}
+
+async fn unsettled_with(world: &World, degraded: u64) -> Option<String> {
     let Some(run) = leader(world).await else {
         return Some("there is no proxy".into());
     };
     if run.process.is_frozen() {
         return Some("the proxy is frozen".into());
     }
-    match timeout(CHECK_TIMEOUT, check_leader(world, &run)).await {
+    match timeout(CHECK_TIMEOUT, check_leader(world, &run, degraded)).await {
         Ok(Ok(())) => None,
         Ok(Err(why)) => Some(why),
         Err(_) => Some("the proxy does not respond".into()),
@@ -71,7 +115,7 @@ pub(crate) async fn leader(world: &World) -> Option<Run> {
     None
 }
 
-async fn check_leader(world: &World, run: &Run) -> Result<(), String> {
+async fn check_leader(world: &World, run: &Run, degraded: u64) -> Result<(), String> {
     let text = |error: std::io::Error| error.to_string();
     let (status, page) = pages::get(run.admin(), "/readyz").await.map_err(text)?;
     if status != 200 {
@@ -109,10 +153,13 @@ async fn check_leader(world: &World, run: &Run) -> Result<(), String> {
     // Read the metrics after the view, so that any member lost by then shows as degraded objects.
     let figures = pages::metrics(run.admin()).await.map_err(text)?;
     let figure = |name: &str| figures.get(&format!("infinicache_proxy_{name}")).copied();
-    for zero in ["objects_degraded", "tombstones", "view_change_pending"] {
-        match figure(zero) {
-            Some(0) => {}
-            figure => return Err(format!("{zero} {figure:?}")),
+    for (name, expected) in [
+        ("objects_degraded", degraded),
+        ("tombstones", 0),
+        ("view_change_pending", 0),
+    ] {
+        if figure(name) != Some(expected) {
+            return Err(format!("{name} {:?}", figure(name)));
         }
     }
     if figure("view_members") != Some(members) {
@@ -224,9 +271,7 @@ async fn leftovers(world: &World) -> Result<Vec<String>, String> {
     let mut redis = Redis::connect(run.redis()).await.map_err(text)?;
     let view = view(&mut redis).await?;
     let mut listed: BTreeMap<_, u64> = BTreeMap::new();
-    let mut keys = world.state().other_keys.clone();
-    keys.extend((0..KEYS + FILLERS).map(|key| world.key(key)));
-    for key in keys {
+    for key in all_keys(world) {
         if world.has_gateway && !world.state().merged_keys.contains(&key) {
             // As for a client of the first release, this merges a list of extents into one object.
             // No extent may then be left. It also restores a parked value, so it is done only once.

@@ -26,6 +26,7 @@
 //! - `backlog_hosts`: the pool changes under a backlog that must survive a host.
 //! - `backlog_leaders`: a new leader must learn what only its predecessor knew of a backlog.
 //! - `silence`: nodes become unresponsive and return.
+//! - `silent_target`: a node freezes while chunks are rebalanced to it.
 //! - `store`: values are parked in the backing store and restored.
 //! - `takeovers`: two proxies run concurrently without knowing of each other.
 //! - `replicas`: several proxies run as replicas.
@@ -54,6 +55,7 @@ mod preemption;
 mod random_settings;
 mod replicas;
 mod silence;
+mod silent_target;
 mod small_values;
 mod stage;
 mod stale_members;
@@ -66,7 +68,7 @@ mod write_back;
 use std::sync::Arc;
 
 pub(crate) use self::{
-    hosts::{Outcome, eventually, kill_host, report, send},
+    hosts::{Outcome, eventually, kill_host, report, send, set_pins},
     stage::{pause, run_while_sound},
 };
 use crate::{
@@ -175,6 +177,7 @@ pub(crate) fn swarm(directed: Directed) -> Swarm {
         },
         Directed::CrowdedRepair => crowded_repair::swarm(),
         Directed::CrowdedStore => crowded_store::swarm(),
+        Directed::SilentTarget => silent_target::swarm(),
         Directed::SmallValues => small_values::swarm(),
         Directed::FullDisks | Directed::DamagedDisks => crate::disk_plan::swarm(),
         _ if directed.writes_back() => write_back::swarm(directed),
@@ -195,6 +198,8 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::ExpiryInRepair => departures::expiry_in_repair(world).await,
         Directed::Moved => departures::moved(world).await,
         Directed::BrokenDrain => departures::broken_drain(world).await,
+        Directed::StrayChunk => departures::stray_chunk(world).await,
+        Directed::LostFree => hosts::play(world, direct_links::lost_free(world.clone())).await,
         Directed::QueuedDelete => changes::queued_delete(world).await,
         Directed::Substitutes => departures::substitutes(world).await,
         Directed::AbandonedWrite => direct_links::abandoned_write(world).await,
@@ -296,6 +301,7 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::FullDisks | Directed::DamagedDisks => disks::play(world).await,
         Directed::CrowdedRepair => hosts::play(world, crowded_repair::run(world.clone())).await,
         Directed::CrowdedStore => hosts::play(world, crowded_store::run(world.clone())).await,
+        Directed::SilentTarget => hosts::play(world, silent_target::run(world.clone())).await,
         Directed::SmallValues => hosts::play(world, small_values::run(world.clone())).await,
         Directed::RandomSettings => random_settings::play(world).await,
         Directed::WeakPromotion => hosts::play(world, moves::weak_promotion(world.clone())).await,

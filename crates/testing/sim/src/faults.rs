@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 use tracing::info;
 
 use crate::{
-    audit::{self, unsettled},
+    audit::{self, unsettled, unsettled_within_room},
     clients,
     draw::{chance, one_of, pick},
     history::{Millis, now},
@@ -91,7 +91,12 @@ pub(crate) async fn until_healthy(world: &Arc<World>) {
             sleep(Duration::from_millis(500)).await;
         }
     };
-    if timeout(RECOVERY, settling).await.is_err() {
+    if timeout(RECOVERY, settling).await.is_ok() {
+        return;
+    }
+    let looking = world.clone();
+    let looked = clients::reader().spawn(async move { unsettled_within_room(&looking).await });
+    if !matches!(looked.await, Ok(None)) {
         world.violation(format!("no progress: {}", why.unwrap_or_default()));
     }
 }

@@ -303,6 +303,11 @@ pub const RULES: &[Rule] = &[
         "a node rejects a client's unit that arrives after its chunk was freed",
     ),
     rule(
+        "frees_are_repeated",
+        Directed::LostFree,
+        "a request to free a chunk is repeated until its member replies or is lost",
+    ),
+    rule(
         "full_disks_are_avoided",
         Directed::FullDisks,
         "a value whose chunk no disk takes is rewritten on fewer disks or in memory",
@@ -588,6 +593,11 @@ pub const RULES: &[Rule] = &[
         "a replica that has found no peer does not campaign while a leader writes to the witness",
     ),
     rule(
+        "predecessors_may_reconnect",
+        Directed::BrokenDrain,
+        "a draining member whose link breaks may reconnect, although its successor has joined",
+    ),
+    rule(
         "preempted_chunks_are_dropped",
         Directed::FullPoolLeaves,
         "a preempted node does not wait with chunks that fit nowhere",
@@ -636,6 +646,11 @@ pub const RULES: &[Rule] = &[
         "reads_wait_for_the_log",
         Directed::UnloggedChange,
         "a change to a backed-up key is not visible until it is durable in the log",
+    ),
+    rule(
+        "rebalancing_skips_silent",
+        Directed::SilentTarget,
+        "rebalancing starts no move from or to a member that has stopped responding",
     ),
     rule(
         "rebuilt_expiry",
@@ -696,6 +711,11 @@ pub const RULES: &[Rule] = &[
         "risky_writes_go_through",
         Directed::BacklogOnHosts,
         "a write that would not survive a host is acknowledged only after its flush",
+    ),
+    rule(
+        "shared_member_is_repaired",
+        Directed::StrayChunk,
+        "a new leader repairs a value that has two chunks on one member",
     ),
     rule(
         "short_parts_move",

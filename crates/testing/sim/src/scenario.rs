@@ -294,6 +294,12 @@ pub enum Directed {
     Moved,
     /// The links of all holders of a value break while they hand it over.
     BrokenDrain,
+    /// A new leader finds both chunks of a value on one node.
+    StrayChunk,
+    /// A write is aborted while the links to its nodes are broken.
+    LostFree,
+    /// A node freezes while a full pool moves chunks to it.
+    SilentTarget,
     /// A key is deleted while the deletes of its expired value are still queued in the proxy.
     QueuedDelete,
     /// Two nodes of a write fail, and their substitutes are chosen concurrently.
@@ -513,6 +519,9 @@ impl Directed {
         Self::ExpiryInRepair,
         Self::Moved,
         Self::BrokenDrain,
+        Self::StrayChunk,
+        Self::LostFree,
+        Self::SilentTarget,
         Self::QueuedDelete,
         Self::Substitutes,
         Self::LateUnit,
@@ -777,6 +786,8 @@ impl Directed {
             | Self::SmallValues
             | Self::RandomSettings
             | Self::BrokenDrain
+            | Self::LostFree
+            | Self::SilentTarget
             | Self::QueuedDelete
             | Self::Uncommitted => Faults::Within,
             // These scenarios depend on an order of events that long random delays would break.

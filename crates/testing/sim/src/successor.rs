@@ -98,7 +98,8 @@ impl Responder {
     }
 }
 
-fn inventory_of(link: &LocalLink) -> Vec<InventoryEntry> {
+/// Returns all complete chunks of an instance.
+pub(crate) fn inventory_of(link: &LocalLink) -> Vec<InventoryEntry> {
     let (mut all, mut after) = (Vec::new(), None);
     while let Reply::Done { bytes, .. } = link.call(Request::Inventory { after }) {
         let entries = inventory::read_page(bytes).expect("the inventory page is valid");

@@ -130,7 +130,8 @@ impl WritableOrigin {
             .map(|status| OriginFault::Refuses(status, ""));
         let reply = match refusal.or(fault) {
             Some(OriginFault::Refuses(status, code)) => error(status, code),
-            Some(OriginFault::Late(millis)) => {
+            // A late request does harm only if a later one overtakes it.
+            Some(OriginFault::Late(millis)) if self.state().late_requests == 0 || chance(40) => {
                 self.state().late_requests += 1;
                 infinicache_host::task::spawn(async move {
                     sleep(Duration::from_millis(range(0, millis))).await;

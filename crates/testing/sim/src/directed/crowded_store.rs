@@ -11,7 +11,7 @@ use redis_protocol::resp2::types::BytesFrame;
 
 use super::{
     any_client as client,
-    hosts::{Outcome, eventually, send},
+    hosts::{Outcome, eventually, send, set_pins},
     stage::{instances, pause, start_after, until_open},
 };
 use crate::{
@@ -89,7 +89,7 @@ async fn restart_on_full_store(world: &Arc<World>, run: &Run) -> Outcome {
     };
     // At the limit, the list would get no backup unless a value were parked.
     send(world, &[b"DEL", b"value-0"]).await?;
-    set_pins(run, slice::from_ref(&pin)).await?;
+    set_pins(world, slice::from_ref(&pin)).await?;
     pause(15_000, 15_001).await;
 
     store.state().fill(-(range(0, 40) as isize));
@@ -108,19 +108,10 @@ async fn restart_on_full_store(world: &Arc<World>, run: &Run) -> Outcome {
     if pins.await?.is_empty() {
         return Err(format!("the pin of {} is gone", pin.name));
     }
-    set_pins(&next, &[]).await?;
+    set_pins(world, &[]).await?;
     // A fetch for the pin would store its pages after the flush.
     pause(3_000, 3_001).await;
     Ok(())
-}
-
-async fn set_pins(run: &Run, pins: &[Pin]) -> Outcome {
-    eventually(|| async {
-        let leader = platform::leader_client(run);
-        let changed = leader.change_pins(|list| *list = pins.to_vec()).await;
-        changed.map_err(|error| format!("cannot change the pins: {error}"))
-    })
-    .await
 }
 
 /// Reads some of the origin's objects, with pauses that may be long enough for parking.

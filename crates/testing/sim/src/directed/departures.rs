@@ -4,15 +4,18 @@ use std::{sync::Arc, time::Duration};
 
 use infinicache_host::simulation::Barrier;
 use infinicache_socket::simulation as network;
+use infinicache_wire::{Reply, Request};
 
 use super::stage::{
-    DELETE, GET, ask, begin, fail_over, holders, instances, pause, reached, set, until_healthy,
+    DELETE, GET, ask, begin, fail_over, holders, instances, part, pause, reached, rejoin, set,
+    until_healthy,
 };
 use crate::{
     clients::spawn_command,
-    draw::one_of,
+    draw::{chance, one_of},
     history::Invocation,
-    platform::kill_node,
+    platform::{kill_node, start_node},
+    successor::inventory_of,
     world::{Instance, World},
 };
 
@@ -73,13 +76,19 @@ pub(super) async fn moved(world: &Arc<World>) {
     ask(world, &run, DELETE).await;
 }
 
-/// All holders of a value have said goodbye, and their links break before they have handed it over.
+/// All holders of a value have said goodbye, and their links break before they have handed it over. Their successors
+/// may join before or after that.
 pub(super) async fn broken_drain(world: &Arc<World>) {
     let run = begin(world).await;
     ask(world, &run, set(0)).await;
     let before = Barrier::new(&run.process, "complete_rebuilt");
     let leaving = holders(world, 0);
     leaving.iter().for_each(|node| node.term.cancel());
+    if chance(50) {
+        for node in &leaving {
+            start_node(world, node.name);
+        }
+    }
     pause(300, 1_000).await;
     for (id, ends) in network::connections() {
         let has_end = |node: &Instance| ends.iter().any(|end| end.ip() == node.process.address());
@@ -87,10 +96,46 @@ pub(super) async fn broken_drain(world: &Arc<World>) {
             network::sever(id, [Duration::from_millis(10); 2]);
         }
     }
+    // Wakes now reach the successors, which may join before the old instances have reconnected.
+    leaving.iter().for_each(|node| part(&run, node));
+    pause(0, 2_000).await;
+    leaving.iter().for_each(|node| rejoin(&run, node));
     pause(100, 1_000).await;
     drop(before);
     until_healthy(world).await;
     ask(world, &run, GET).await;
+}
+
+/// A node has a stray copy of a value's other chunk, as after a substitute that was not freed yet. That chunk's holder then
+/// dies together with the leader. The final audit requires that the chunks end up on two nodes again.
+pub(super) async fn stray_chunk(world: &Arc<World>) {
+    let run = begin(world).await;
+    ask(world, &run, set(0)).await;
+    let [keeper, dying] = &holders(world, 0)[..] else {
+        return;
+    };
+    let (Some(source), Some(target)) = (dying.inside.get(), keeper.inside.get()) else {
+        return;
+    };
+    for entry in inventory_of(source) {
+        let (chunk, unit, want) = (entry.chunk, 0, u32::MAX);
+        if let Reply::Done { bytes, checksum } = source.call(Request::Get { chunk, unit, want }) {
+            target.call(Request::Put {
+                chunk,
+                unit,
+                checksum,
+                bytes,
+            });
+            target.call(Request::Finish {
+                chunk,
+                units: entry.units,
+                label: entry.label,
+            });
+        }
+    }
+    kill_node(world, dying);
+    let next = fail_over(world, &run).await;
+    ask(world, &next, GET).await;
 }
 
 /// Two nodes of a write fail, and their substitutes are chosen concurrently.

@@ -10,8 +10,8 @@ use infinicache_wire::{Request, WriteOptions, checksum, control::Opened};
 use redis_protocol::resp2::types::BytesFrame;
 
 use super::{
-    hosts::{Outcome, send},
-    stage::{begin, holders, pause, set},
+    hosts::{Outcome, eventually, send},
+    stage::{begin, holders, instances, part, pause, rejoin, set},
 };
 use crate::{
     clients, pages,
@@ -39,6 +39,50 @@ pub(super) async fn late_unit(world: &Arc<World>) {
         Some(())
     });
     script.await.expect("the client is never killed");
+}
+
+/// A write is aborted while the leader's links to its nodes are broken. Its units must not keep their room.
+pub(super) async fn lost_free(world: Arc<World>) -> Outcome {
+    let run = begin(&world).await;
+    let leader = leader_client(&run);
+    let bytes = Bytes::from_static(b"new");
+    let opened = eventually(|| async {
+        let opened = leader.open(b"aborted", Some(3), false).await;
+        opened.map_err(|error| error.to_string())
+    });
+    let Opened { write, members, .. } = opened.await?;
+    for (index, member) in members.into_iter().enumerate() {
+        let chunk = write.chunk(index);
+        let put = Request::Put {
+            chunk,
+            unit: 0,
+            checksum: checksum(chunk, 0, &bytes),
+            bytes: bytes.clone(),
+        };
+        leader.link(member).ok_or("no link")?.call(put).await;
+    }
+    let nodes = instances(&world);
+    for (id, ends) in network::connections() {
+        let has_end = |address| ends.iter().any(|end| end.ip() == address);
+        if has_end(run.process.address())
+            && nodes.iter().any(|node| has_end(node.process.address()))
+        {
+            network::sever(id, [Duration::from_millis(10); 2]);
+        }
+    }
+    nodes.iter().for_each(|node| part(&run, node));
+    leader.abort(write);
+    pause(500, 1_500).await;
+    nodes.iter().for_each(|node| rejoin(&run, node));
+    // Well within the minute after which a node drops such units by itself.
+    pause(20_000, 20_001).await;
+    for node in nodes {
+        let figures = pages::metrics(SocketAddr::new(node.process.address(), WAKES)).await;
+        if figures.is_ok_and(|figures| figures["infinicache_node_pending_bytes"] > 0) {
+            return Err("a node keeps units of an aborted write".into());
+        }
+    }
+    Ok(())
 }
 
 /// A client's buffer changes after its checksum was computed, and then after its units were stored. Neither may harm the

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
 use infinicache_socket::simulation::switch_off;
-use infinicache_wire::{cache_report::CacheReport, control::Located};
+use infinicache_wire::{cache_report::CacheReport, control::Located, pins::Pin};
 use redis_protocol::resp2::types::BytesFrame;
 use tokio::time::timeout;
 use tracing::info;
@@ -290,6 +290,17 @@ pub(crate) async fn eventually<T, F: Future<Output = Outcome<T>>>(
         }
     };
     timeout(STEP_TIMEOUT, repeating).await.map_err(|_| last)
+}
+
+/// Replaces the list of pins.
+pub(crate) async fn set_pins(world: &World, pins: &[Pin]) -> Outcome {
+    eventually(|| async {
+        let run = audit::leader(world).await.ok_or("there is no leader")?;
+        let leader = platform::leader_client(&run);
+        let changed = leader.change_pins(|list| *list = pins.to_vec()).await;
+        changed.map_err(|error| format!("cannot change the pins: {error}"))
+    })
+    .await
 }
 
 /// Sends a command to the leader until the reply is no error.

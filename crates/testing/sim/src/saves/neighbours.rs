@@ -15,7 +15,7 @@ use super::{
     plan::{KEPT, MODELS, Pressure, SCRATCH},
 };
 use crate::{
-    directed::{Outcome, eventually, pause},
+    directed::{Outcome, eventually, pause, set_pins},
     draw::chance,
     history::BUCKET,
     scenario::{Faults, Saves},
@@ -53,12 +53,7 @@ impl Neighbours {
         let model = format!("{MODELS}/pinned/weights");
         values.push((model.clone(), job.store_at_origin(&model, Size::Medium)));
         job.store_at_origin(&format!("{BUCKET}/pinned/config"), Size::Small);
-        eventually(|| async {
-            let leader = job.leader().await?;
-            let changed = leader.change_pins(|list| *list = pins.to_vec()).await;
-            changed.map_err(|error| format!("cannot pin: {error}"))
-        })
-        .await?;
+        set_pins(&job.world, &pins).await?;
         until_pinned(job).await?;
         Ok(Self(values))
     }

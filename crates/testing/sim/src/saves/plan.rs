@@ -119,7 +119,7 @@ impl Plan {
                 (F::Refuses(500, "InternalError"), 1),
                 (F::Stalls(origin_timeout), 1),
                 // The order is promised only for requests that are less than three timeouts late.
-                (F::Late(origin_timeout * 3 / 2), 2),
+                (F::Late(origin_timeout * 3 / 2), 4),
                 (F::LosesReplies, 2),
                 (F::LosesCompletions, 2),
             ]),

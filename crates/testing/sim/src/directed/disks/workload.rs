@@ -15,7 +15,7 @@ use crate::{
     audit,
     directed::{
         any_client as client,
-        hosts::{Outcome, eventually},
+        hosts::{Outcome, set_pins},
         stage::pause,
     },
     disk_plan::{DIRECT, MODELS, MOVED, Plan},
@@ -87,12 +87,7 @@ impl Workload {
             name: PINNED.into(),
             ..Pin::default()
         };
-        eventually(|| async {
-            let leader = workload.leader().await?;
-            let changed = leader.change_pins(|list| *list = vec![pin.clone()]).await;
-            changed.map_err(|error| format!("cannot pin: {error}"))
-        })
-        .await?;
+        set_pins(world, &[pin]).await?;
         Ok(workload)
     }
 
