@@ -23,7 +23,7 @@ from pathlib import Path
 from ._changes import apply, random_id
 from ._client import Client, run_batch, wait
 from ._group import Group
-from ._native import GUARD, MANIFEST, SPARE, EarlierSave, FolderSave, Operation, recorded_files, trained_weights
+from ._native import GUARD, INDEX, MANIFEST, SPARE, EarlierSave, FolderSave, Operation, recorded_files, trained_weights
 from ._replacement import Replacement
 from ._source import Source, evicted
 from ._steps import Layout
@@ -95,7 +95,10 @@ def upload(
     if not holders:
         raise FileNotFoundError(errno.ENOENT, "no rank has this checkpoint", str(folder))
     share = [name for at, (name, found) in enumerate(holders.items()) if found[at % len(found)] == ranks.rank]
-    skipped = _without_shards_of(holders.keys() - stored, stored)
+    skipped = set(stored)
+    if stored:
+        # An index replaces the earlier shards of its model in the manifest, so it must be committed with its own.
+        skipped.difference_update(*ranks.gather(_shards_of(folder, stamps.keys() - stored)))
     share = [name for name in share if name not in skipped]
     sent = [name for name in holders if name not in skipped]
     last = set(filter(FolderSave.is_stored_last, share))
@@ -144,14 +147,16 @@ def upload(
     return stamps
 
 
-def _without_shards_of(added: Iterable[str], stored: Collection[str]) -> set[str]:
-    """Returns the `stored` files that need not be sent again with the `added` ones.
-
-    An index replaces all earlier shards of its model in the manifest, so it must be committed together with its own.
-    """
-    folders = {os.path.dirname(name) for name in added if FolderSave.is_stored_last(name)}
-    shards = (name for name in stored if "-of-" in name and not trained_weights(name))
-    return set(stored) - {name for name in shards if os.path.dirname(name) in folders}
+def _shards_of(folder: Path, names: Iterable[str]) -> list[str]:
+    """Returns the files that the indexes among `names` refer to."""
+    shards: list[str] = []
+    for name in names:
+        if FolderSave.is_stored_last(name) and ".index." in name:
+            # A callback may still be writing it. That changes it, so the whole step is then uploaded again.
+            with contextlib.suppress(OSError, ValueError):
+                named = recorded_files(INDEX, (folder / name).read_bytes())
+                shards += (os.path.join(os.path.dirname(name), shard) for shard in named)
+    return shards
 
 
 def download(
