@@ -57,10 +57,8 @@ pub(crate) struct Admitted {
 enum AdmissionKind {
     /// It was not a member before.
     New,
-    /// It is a member that has reconnected.
+    /// It is a member that has reconnected. If it is draining, it may have a successor.
     Known,
-    /// It is a member that has been replaced, and has reconnected to finish its drain.
-    Predecessor,
     /// It has been replaced, but may hold chunks from a previous leader.
     Replaced,
 }
@@ -148,11 +146,8 @@ impl Admission {
             return Err(AdmissionError::Unencrypted(hello.node.clone()));
         }
         self.check_epoch(hello)?;
-        if let Some(member) = same.and_then(|id| self.members.get(id)) {
+        if let Some(member) = same.and_then(|id| self.members.get(id)).or(predecessor) {
             return Ok((member, AdmissionKind::Known));
-        }
-        if let Some(member) = predecessor {
-            return Ok((member, AdmissionKind::Predecessor));
         }
         let id = self.members.next_id();
         let member = Arc::new(Member::new(id, index, state.class, hello));
@@ -218,7 +213,7 @@ impl Admission {
             welcome,
         } = admitted;
         member.set_link(mux.link(member.id));
-        if *kind != AdmissionKind::Predecessor {
+        if *kind != AdmissionKind::Known {
             self.members.insert(member);
         } else if !self.members.contains(member.id) {
             // It was given up during the handshake, so the catalog no longer lists its chunks.
@@ -227,12 +222,15 @@ impl Admission {
         let node = self.nodes.at(member.node);
         info!(event = "node_joined", node = %node.name, member = %member.id, instance = %member.instance, ?kind, "node joined");
         self.metrics.node_joined();
-        let action = match kind {
-            AdmissionKind::Replaced => Some(LifecycleAction::Evacuate(member.id)),
-            AdmissionKind::Predecessor => None,
-            AdmissionKind::New | AdmissionKind::Known => {
-                let lifecycle = &mut node.state().lifecycle;
-                lifecycle.joined(member.instance, member.id, clock::now())
+        let action = {
+            let lifecycle = &mut node.state().lifecycle;
+            match kind {
+                AdmissionKind::Replaced => Some(LifecycleAction::Evacuate(member.id)),
+                // It must not displace its successor, which may have joined during the handshake.
+                AdmissionKind::Known if lifecycle.current_if(member.id).is_none() => None,
+                AdmissionKind::New | AdmissionKind::Known => {
+                    lifecycle.joined(member.instance, member.id, clock::now())
+                }
             }
         };
         match action {
@@ -245,9 +243,7 @@ impl Admission {
             AdmissionKind::New if welcome.fresh => self.join_once_empty(member),
             // Its contents are unknown, so it must be reconciled: requests in flight when its link
             // broke may or may not have arrived, or it may have been welcomed during recovery.
-            AdmissionKind::New | AdmissionKind::Known | AdmissionKind::Predecessor => {
-                self.membership.returned(member);
-            }
+            AdmissionKind::New | AdmissionKind::Known => self.membership.returned(member),
             // Recovery ended during the handshake, so its chunks can no longer be trusted.
             AdmissionKind::Replaced => self
                 .actions
@@ -313,24 +309,17 @@ impl Admission {
         let node = self.nodes.at(member.node);
         let mut action = None;
         // The member may already have reconnected over a new link, or a recovery has dropped this one.
-        if member.drop_ended_link() {
+        if member.drop_ended_link(has_failed && !fail_point("broken_link_is_no_exit")) {
             info!(node = %node.name, member = %member.id, "node disconnected");
             let lifecycle = &mut node.state().lifecycle;
-            let now = clock::now();
-            // A node that exits closes its link. If the link breaks instead, the node continues to drain, and
-            // repeats its goodbye when it reconnects. Until then, another leader could use its chunks.
-            if has_failed
-                && member.is_draining()
-                && !member.memory.is_empty()
-                && !fail_point("broken_link_is_no_exit")
-            {
+            // It repeats its goodbye when it reconnects. Until then, another leader could use its chunks.
+            if member.drain_interrupted_at().is_some() {
                 member.set_left(false);
-                member.expect_link(now + lifecycle.lost_after());
             }
             action = if member.has_left() {
                 lifecycle.exited(member.id)
             } else {
-                lifecycle.unlinked(member.id, now)
+                lifecycle.unlinked(member.id, clock::now())
             };
         }
         let is_replaced = node.state().lifecycle.current_if(member.id).is_none();
@@ -346,7 +335,7 @@ impl Admission {
     /// itself, `Predecessors` gives it up later.
     fn lose_replaced(&self, id: MemberId) {
         let member = self.members.get(id);
-        let may_reconnect = member.is_some_and(|member| member.may_reconnect(clock::now()));
+        let may_reconnect = member.is_some_and(|member| member.drain_interrupted_at().is_some());
         if !may_reconnect || fail_point("predecessors_may_reconnect") {
             self.actions.departures.lose(id);
         }

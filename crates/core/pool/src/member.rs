@@ -187,25 +187,23 @@ impl Member {
             .piggyback(request.into_frame(NO_REPLY_ID, self.id), latest);
     }
 
-    /// Drops the link if it is closed, and returns whether it was.
-    pub(crate) fn drop_ended_link(&self) -> bool {
+    /// Drops the link if it is closed, and returns whether it was. It either `has_failed`, or one of its ends closed it.
+    pub(crate) fn drop_ended_link(&self, has_failed: bool) -> bool {
         let mut link = self.link.lock();
         let ended = link.current().is_some_and(|link| link.mux().is_closed());
         if ended {
             link.close();
+            link.broke_at = has_failed.then(clock::now);
         }
         ended
     }
 
-    /// Records that its link broke during its drain, and that it has until `deadline` to reconnect.
-    pub(crate) fn expect_link(&self, deadline: Instant) {
-        self.link.lock().expected_until = Some(deadline);
-    }
-
-    /// Returns whether it has no link, but must not be given up yet, even if it has been replaced.
-    pub(crate) fn may_reconnect(&self, now: Instant) -> bool {
-        let deadline = self.link.lock().expected_until;
-        deadline.is_some_and(|deadline| now < deadline) && !self.memory.is_empty()
+    /// Returns when its link broke, if it has no new one, is draining and still has chunks.
+    ///
+    /// A node that exits closes its link. So this one is probably still running, and about to reconnect.
+    pub(crate) fn drain_interrupted_at(&self) -> Option<Instant> {
+        let broke_at = self.link.lock().broke_at;
+        broke_at.filter(|_| self.is_draining() && !self.memory.is_empty())
     }
 
     /// Closes the link.

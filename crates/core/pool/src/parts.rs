@@ -203,6 +203,7 @@ impl SharedState {
             members: self.members.clone(),
             membership: self.membership.clone(),
             prepare: self.prepare.clone(),
+            platform: self.platform.clone(),
             pings: actions.pings.clone(),
             suspicion: actions.suspicion.clone(),
             departures: actions.departures.clone(),

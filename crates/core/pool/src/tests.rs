@@ -60,7 +60,7 @@ async fn node_that_never_connects_is_reported() {
 #[tokio::test]
 async fn node_that_keeps_failing_provides_no_room_while_it_is_retried() {
     let timing = LifecycleTimings {
-        lost_after: Duration::ZERO,
+        lost_after: Duration::from_secs(1),
         wake_deadline: Duration::from_millis(200),
         ..TIMING
     };
@@ -68,12 +68,16 @@ async fn node_that_keeps_failing_provides_no_room_while_it_is_retried() {
     let availability = pool.nodes.availability();
     assert_eq!(availability.providing_room(NodeClass::Memory).len(), 1);
     pool.script.never_connects.store(true, Relaxed);
-    assert!(pool.ensure(Duration::from_millis(100)).await.is_none());
-    pool.until("the wake has failed, and may be retried", |pool| {
-        pool.view().wake_failure.is_some() && !availability.usable().is_empty()
-    })
-    .await;
-    assert!(availability.providing_room(NodeClass::Memory).is_empty());
+    let retrying = async {
+        while availability.usable().is_empty()
+            || !availability.providing_room(NodeClass::Memory).is_empty()
+        {
+            assert!(pool.ensure(Duration::from_millis(20)).await.is_none());
+            time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    let retried = time::timeout(Duration::from_secs(30), retrying).await;
+    retried.expect("the node is usable, but provides no room");
 }
 
 #[tokio::test]

@@ -13,9 +13,11 @@ use infinicache_host::clock;
 use super::{departures::Departures, ping::Pings, suspicion::Suspicion};
 use crate::{
     leadership::prepare_phase::PreparePhase,
+    member::Member,
     members::Members,
     membership::Membership,
     node::{lifecycle::LifecycleTimings, list::NodeList},
+    platform::observed_state::ObservedPlatform,
 };
 
 /// The component that monitors replaced members.
@@ -26,6 +28,7 @@ pub(crate) struct Predecessors {
     pub(crate) members: Arc<Members>,
     pub(crate) membership: Arc<Membership>,
     pub(crate) prepare: Arc<PreparePhase>,
+    pub(crate) platform: Arc<ObservedPlatform>,
     pub(crate) pings: Arc<Pings>,
     pub(crate) suspicion: Arc<Suspicion>,
     pub(crate) departures: Arc<Departures>,
@@ -47,7 +50,7 @@ impl Predecessors {
             }
             // Its link has broken, or a recovery has dropped it.
             let Some(link) = member.link() else {
-                if !member.may_reconnect(clock::now()) {
+                if !self.may_reconnect(&member, since) {
                     self.departures.lose(member.id);
                 }
                 continue;
@@ -72,5 +75,11 @@ impl Predecessors {
             self.pings.ping(member.node, member.id);
         }
         self.membership.remove_drained(&empty);
+    }
+
+    /// Returns whether to wait for a member without a link. Meanwhile it counts against every quorum.
+    fn may_reconnect(&self, member: &Member, since: Instant) -> bool {
+        let is_recent = |at: Instant| clock::now() < at.max(since) + self.timing.lost_after;
+        member.drain_interrupted_at().is_some_and(is_recent) && !self.platform.is_pod_gone(member)
     }
 }

@@ -15,8 +15,8 @@ pub(crate) struct MemberLink {
     current: Option<MuxLink>,
     /// The frames to send first on the next link, while there is none.
     ahead: Vec<Frame>,
-    /// The end of the wait for another link, if the last one broke during a drain.
-    pub(super) expected_until: Option<Instant>,
+    /// When the last link ended, if it has failed instead of being closed, and there is no new one.
+    pub(super) broke_at: Option<Instant>,
 }
 
 impl MemberLink {
@@ -42,7 +42,7 @@ impl MemberLink {
             link.mux().piggyback(frame, clock::now());
         }
         self.current = Some(link);
-        self.expected_until = None;
+        self.broke_at = None;
     }
 
     pub(crate) fn close(&mut self) {

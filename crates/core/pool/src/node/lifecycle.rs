@@ -140,11 +140,6 @@ impl Lifecycle {
             .is_some_and(|it| now < it.last_seen + freshness)
     }
 
-    /// Returns how long a member may be unresponsive before it is suspected.
-    pub(crate) fn lost_after(&self) -> Duration {
-        self.timing.lost_after
-    }
-
     /// Returns a time within which a healthy member is heard from.
     pub(crate) fn max_silence(&self) -> Duration {
         self.timing
@@ -181,7 +176,12 @@ impl Lifecycle {
     /// Returns whether its wakes have failed for as long as a member may be unresponsive.
     pub(crate) fn keeps_failing(&self, now: Instant) -> bool {
         let since = self.backoff.failing_since();
-        since.is_some_and(|since| now >= since + self.timing.lost_after)
+        since.is_some_and(|since| now >= since + self.timing.lost_after) && !self.is_untried(now)
+    }
+
+    /// Returns whether its failures are too old to say anything. A pool at zero does not retry its nodes.
+    fn is_untried(&self, now: Instant) -> bool {
+        self.wakes.awaited.is_none() && self.backoff.is_over_for(self.timing.lost_after, now)
     }
 
     /// Returns whether chunks can be placed on it, possibly after a wake.
@@ -240,6 +240,9 @@ impl Lifecycle {
     fn wake(&mut self, now: Instant) -> Option<LifecycleAction> {
         if self.backoff.is_waiting(now) || self.wakes.awaited.is_some() {
             return None;
+        }
+        if self.is_untried(now) {
+            self.backoff.end_series();
         }
         self.wakes.await_instance(now);
         Some(LifecycleAction::Wake)

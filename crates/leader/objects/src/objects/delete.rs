@@ -33,6 +33,9 @@ const LINGER: Duration = Duration::from_millis(25);
 /// How long the deletes of a completed upload's parts stay out of the completion's way.
 const CONSUMED_DELAY: Duration = Duration::from_millis(10);
 
+/// How long a client's request waits for deletes that it has sent itself, after it has waited in vain for queued ones.
+const LAST_CHANCE: Duration = Duration::from_millis(250);
+
 /// The number of keys whose overdue deletes are resent concurrently. A large eviction can leave a million, and a burst of
 /// those would itself make healthy members late.
 const PARALLEL_RETRIES: usize = 64;
@@ -429,7 +432,8 @@ impl Deletes {
                 }
             }
         }
-        self.remove_unacknowledged(&key_tombstones).await
+        self.remove_unacknowledged(&key_tombstones, LAST_CHANCE)
+            .await
     }
 
     /// Like [`Self::until_cleared`], for every key that currently has tombstones.
@@ -440,10 +444,15 @@ impl Deletes {
         Ok(())
     }
 
-    /// Removes the members that have not acknowledged the deletes of a key from the view.
-    async fn remove_unacknowledged(&self, key_tombstones: &KeyTombstones) -> Result<(), Error> {
+    /// Removes the members that have not acknowledged the deletes of a key from the view, unless they do so within
+    /// `timeout`.
+    async fn remove_unacknowledged(
+        &self,
+        key_tombstones: &KeyTombstones,
+        timeout: Duration,
+    ) -> Result<(), Error> {
         if !fail_point("queued_deletes_are_sent") {
-            self.delete_now(key_tombstones).await;
+            self.delete_now(key_tombstones, timeout).await;
         }
         let removed = self
             .membership
@@ -456,16 +465,16 @@ impl Deletes {
         }
     }
 
-    /// Sends the outstanding deletes of a key to the members that are connected, and waits as long as healthy ones take.
+    /// Sends the outstanding deletes of a key to the members that are connected, and waits up to `timeout` for them.
     ///
     /// The deletes may still be queued behind others. Removing a member for that would spend parity without a failure.
-    async fn delete_now(&self, key_tombstones: &KeyTombstones) {
+    async fn delete_now(&self, key_tombstones: &KeyTombstones, timeout: Duration) {
         let removed = self.metadata.catalog.removals().own();
         let delete = async |(chunk, member)| {
             let link = self.quorum.members.get(member).and_then(|it| it.link());
             let Some(link) = link else { return };
             let request = Request::Delete { chunk, removed };
-            if let Reply::Done { .. } = link.call_within(request, STRAGGLER_TIMEOUT).await {
+            if let Reply::Done { .. } = link.call_within(request, timeout).await {
                 self.chunk_freed(chunk, member);
             }
         };
@@ -483,7 +492,9 @@ impl Deletes {
             |key_tombstones| async move {
                 // An earlier key may have removed the same members. A failure is retried in the next round.
                 if !self.collect_tombstones(&key_tombstones) {
-                    let _ = self.remove_unacknowledged(&key_tombstones).await;
+                    let _ = self
+                        .remove_unacknowledged(&key_tombstones, STRAGGLER_TIMEOUT)
+                        .await;
                 }
             },
         );

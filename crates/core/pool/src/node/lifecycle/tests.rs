@@ -324,6 +324,18 @@ fn node_keeps_failing_from_the_lost_timeout_until_it_joins() {
 }
 
 #[test]
+fn old_failures_do_not_count_against_a_node_that_nobody_has_retried() {
+    let start = Instant::now();
+    let mut lifecycle = Lifecycle::new(TIMING, 1);
+    lifecycle.wanted(start);
+    lifecycle.wake_failed(REFUSED, start);
+    let later = start + seconds(60);
+    assert!(!lifecycle.keeps_failing(later));
+    assert_eq!(lifecycle.wanted(later), Some(LifecycleAction::Wake));
+    assert!(!lifecycle.keeps_failing(later));
+}
+
+#[test]
 fn wake_failure_is_reported_until_a_wake_succeeds() {
     let start = Instant::now();
     let mut lifecycle = Lifecycle::new(TIMING, 1);

@@ -14,7 +14,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(4);
 pub(crate) struct WakeBackoff {
     first: Duration,
     failures: u32,
-    /// The time of the first of the `failures`.
+    /// The time of the first of the `failures` that followed each other without a long gap.
     failing_since: Option<Instant>,
     failure: Option<WakeFailure>,
     retry_at: Option<Instant>,
@@ -44,7 +44,7 @@ impl WakeBackoff {
         self.failures > 0
     }
 
-    /// Returns the time of the first failure since the last success.
+    /// Returns the time of the first failure of the current series.
     pub(super) fn failing_since(&self) -> Option<Instant> {
         self.failing_since
     }
@@ -52,6 +52,16 @@ impl WakeBackoff {
     /// Returns whether the backoff has yet to elapse.
     pub(super) fn is_waiting(&self, now: Instant) -> bool {
         self.retry_at.is_some_and(|at| at > now)
+    }
+
+    /// Returns whether the backoff has elapsed at least `time` ago.
+    pub(super) fn is_over_for(&self, time: Duration, now: Instant) -> bool {
+        self.retry_at.is_some_and(|at| now >= at + time)
+    }
+
+    /// Lets the next failure count as the first of a series. The backoff stays.
+    pub(super) fn end_series(&mut self) {
+        self.failing_since = None;
     }
 
     pub(super) fn failed(&mut self, failure: WakeFailure, now: Instant) {
