@@ -508,7 +508,12 @@ impl Objects {
                 if let Some(expired) = catalog.peek(key) {
                     deletes.remove(&expired, Change::Expired, "expired");
                 }
-                self.shared.metadata.until_logged(key).await?;
+                // The expiry may come from a change that has failed, and that a new leader would not find.
+                if fail_point("expired_value_is_cleared") {
+                    self.shared.metadata.until_logged(key).await?;
+                } else {
+                    deletes.until_cleared(key).await?;
+                }
                 false
             }
         };

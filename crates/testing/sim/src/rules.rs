@@ -218,6 +218,11 @@ pub const RULES: &[Rule] = &[
         "a proxy that raises its epoch during recovery restarts the recovery",
     ),
     rule(
+        "expired_value_is_cleared",
+        Directed::UnstoredRemoval,
+        "the delete of an expired value is acknowledged only once it cannot be recovered",
+    ),
+    rule(
         "expiry_acknowledged",
         Directed::Changes,
         "an expiry change waits until too few chunks have the old expiry to recover it",

@@ -8,7 +8,12 @@ use super::stage::{
     DELETE, GET, ask, begin, fail_over, holders, instances, part, pause, reached, rejoin, set,
     until_healthy,
 };
-use crate::{clients::spawn_command, draw::chance, history::Completion, world::World};
+use crate::{
+    clients::spawn_command,
+    draw::chance,
+    history::{Completion, Invocation},
+    world::World,
+};
 
 /// A node is partitioned when its value is deleted. It then rejoins, or a new leader reaches it.
 pub(super) async fn missed_delete(world: &Arc<World>) {
@@ -28,7 +33,8 @@ pub(super) async fn missed_delete(world: &Arc<World>) {
     }
 }
 
-/// A node is partitioned, and its value is deleted before the view without it is stored.
+/// A node is partitioned, and its value is deleted before the view without it is stored. It may have expired by then,
+/// through a change that the node has missed too.
 pub(super) async fn unstored_removal(world: &Arc<World>) {
     let run = begin(world).await;
     ask(world, &run, set(0)).await;
@@ -39,6 +45,9 @@ pub(super) async fn unstored_removal(world: &Arc<World>) {
     if chance(50) {
         // Long enough for the node to be declared lost.
         pause(8_000, 10_000).await;
+    } else if chance(50) {
+        spawn_command(world, &run, Invocation::Expire { key: 0, after: 300 });
+        pause(50, 200).await;
     }
     ask(world, &run, DELETE).await;
 }
