@@ -13,6 +13,7 @@ use bytes::Bytes;
 use infinicache_cache::{Database, Keyspace, ObjectRef};
 use infinicache_engine::{Expiry, WriteOptions};
 use redis_protocol::resp2::types::BytesFrame;
+use tracing::debug;
 
 use crate::{
     arguments,
@@ -33,7 +34,7 @@ pub(crate) async fn rename(keyspace: &Keyspace, overwrite: Overwrite, args: &[By
     if from != to && is_free {
         keyspace.admit(from).await?;
         write(&keyspace, from, value, &keyspace, to).await?;
-        keyspace.delete(from).await?;
+        delete_source(&keyspace, from).await?;
     }
     Ok(match overwrite {
         Overwrite::Always => ok(),
@@ -56,9 +57,17 @@ pub(crate) async fn move_to(keyspace: &Keyspace, args: &[Bytes]) -> Answer {
     here.admit(key).await?;
     let is_copied = copy_to(&here, key, &here.select(database), key, false).await?;
     if is_copied {
-        here.delete(key).await?;
+        delete_source(&here, key).await?;
     }
     Ok(BytesFrame::Integer(i64::from(is_copied)))
+}
+
+/// Deletes the key whose value has been copied. Its own error may say that nothing has changed, which is no longer true.
+async fn delete_source(keyspace: &Keyspace, key: &[u8]) -> Result<(), ErrorReply> {
+    keyspace.delete(key).await.map(drop).map_err(|error| {
+        debug!(%error, "cannot delete the source of a moved value");
+        ErrorReply::text("TRYAGAIN the destination was written, but the source may remain: the outcome is unknown")
+    })
 }
 
 /// Locks `from` in the selected database and `to` in `database`. Fails if they are the same key.
