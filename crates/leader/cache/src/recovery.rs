@@ -444,6 +444,7 @@ async fn recover_from_view(
         .map(|removed| expired.map(|it| it.version).fold(removed, Ord::max));
     let takeover = &cache.features.takeover;
     takeover.begin_term(epoch, removed, &state.superseded);
+    stall_point("adopt").await;
     let (adopting, recovered) = (cache.clone(), state.recovered);
     let degraded = run_blocking(move || adopting.features.takeover.adopt(recovered)).await;
     // If a member was lost during recovery, its chunks were not in the catalog yet when the loss

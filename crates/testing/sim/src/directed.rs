@@ -110,6 +110,7 @@ pub(crate) fn swarm(directed: Directed) -> Swarm {
             small((3, 1, 2))
         }
         Directed::DeadHost | Directed::NoQuorum => Swarm::directed((6, 4, 2), Size::Large),
+        Directed::SilentInRecovery => small((7, 1, 1)),
         Directed::ManySilent => small((7, 3, 1)),
         Directed::StaleHalf | Directed::LateWitness => small((2, 1, 1)),
         Directed::StaleMajority => Swarm {
@@ -210,6 +211,7 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::BackFromLoss => silence::back_from_loss(world).await,
         Directed::BackTooSoon => silence::back_too_soon(world).await,
         Directed::ManySilent => silence::many_silent(world).await,
+        Directed::SilentInRecovery => silence::silent_in_recovery(world).await,
         Directed::SilentClass => silence::silent_class(world).await,
         Directed::LostHost => hosts::play(world, hosts::lost_host(world.clone())).await,
         Directed::LargerHost => hosts::play(world, hosts::larger_host(world.clone())).await,

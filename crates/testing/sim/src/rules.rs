@@ -673,6 +673,11 @@ pub const RULES: &[Rule] = &[
         "without members, a proxy takes over only after the lease recorded in the witness expires",
     ),
     rule(
+        "recovery_keeps_silent_members",
+        Directed::SilentInRecovery,
+        "an unresponsive member is not declared lost before the catalog shows which values need it",
+    ),
+    rule(
         "released_witness_is_taken",
         Directed::ColdStart,
         "a replica does not wait for its peers if the witness has neither a leader nor members",

@@ -294,6 +294,8 @@ pub enum Directed {
     Moved,
     /// The links of all holders of a value break while they hand it over.
     BrokenDrain,
+    /// All holders of a value are unresponsive while a new leader fills its catalog.
+    SilentInRecovery,
     /// A new leader finds both chunks of a value on one node.
     StrayChunk,
     /// A write is aborted while the links to its nodes are broken.
@@ -519,6 +521,7 @@ impl Directed {
         Self::ExpiryInRepair,
         Self::Moved,
         Self::BrokenDrain,
+        Self::SilentInRecovery,
         Self::StrayChunk,
         Self::LostFree,
         Self::SilentTarget,
@@ -786,6 +789,7 @@ impl Directed {
             | Self::SmallValues
             | Self::RandomSettings
             | Self::BrokenDrain
+            | Self::SilentInRecovery
             | Self::LostFree
             | Self::SilentTarget
             | Self::QueuedDelete

@@ -228,6 +228,11 @@ fn find(
 fn adopted_view(world: &World, reachable: &[&Responder]) -> Option<MembershipView> {
     let now = clock::now();
     let mut prepare = Prepare::new(world.swarm.names, world.swarm.parity, TIMEOUTS, now);
+    // A real leader would wake these nodes, and learn from their new instances that the old ones have exited.
+    let running = BTreeSet::from_iter(world.state().instances.values().map(|node| node.name));
+    let exited = (0..world.swarm.names).filter(|name| !running.contains(name));
+    let pods = exited.map(|name| (name_of(name), BTreeSet::new()));
+    prepare.set_expected(world.swarm.names, pods.collect());
     prepare.set_min_view(world.witness.min_view());
     for it in reachable {
         let pod = it.instance.id.to_string();

@@ -152,6 +152,12 @@ async fn handle_lost_member(cache: Objects, member: MemberId) {
 
 /// Declares an unresponsive member lost, unless some value would become unreadable without it.
 async fn resolve_suspicion(cache: Objects, member: Arc<Member>) {
+    // The catalog is still incomplete, so no value would seem to need the member. It is suspected again later.
+    if cache.shared.nodes.prepare_phase().is_recovering()
+        && !fail_point("recovery_keeps_silent_members")
+    {
+        return;
+    }
     let mut unresponsive = cache.shared.nodes.suspicion().unresponsive();
     // A new leader would also ignore members that were removed and have not rejoined yet.
     let members = cache.shared.nodes.members().all().into_iter();

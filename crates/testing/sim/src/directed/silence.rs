@@ -6,7 +6,7 @@ use infinicache_host::simulation::Barrier;
 
 use super::stage::{
     DELETE, GET, ask, begin, fail_over, holders, instances, part, pause, reached, rejoin, set,
-    until_healthy,
+    start_after, until_healthy,
 };
 use crate::{
     clients::spawn_command,
@@ -86,6 +86,23 @@ pub(super) async fn many_silent(world: &Arc<World>) {
     silent.iter().for_each(|it| it.process.thaw());
     until_healthy(world).await;
     ask(world, &run, GET).await;
+}
+
+/// All holders of a value are unresponsive while a new leader fills its catalog.
+pub(super) async fn silent_in_recovery(world: &Arc<World>) {
+    let run = begin(world).await;
+    ask(world, &run, set(0)).await;
+    let next = start_after(world, &run);
+    let before = Barrier::new(&next.process, "adopt");
+    reached(&before).await;
+    let silent = holders(world, 0);
+    silent.iter().for_each(|node| node.process.freeze());
+    // Long enough for them to be suspected.
+    pause(8_000, 10_000).await;
+    silent.iter().for_each(|node| node.process.thaw());
+    drop(before);
+    until_healthy(world).await;
+    ask(world, &next, GET).await;
 }
 
 /// A whole far class is unresponsive. Values in memory must still be served, also by a new leader.
