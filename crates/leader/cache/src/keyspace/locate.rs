@@ -95,7 +95,17 @@ impl Keyspace {
     pub async fn peek_location(&self, key: &[u8]) -> Result<Option<Location>, Error> {
         let key = self.keys.encode(key);
         let found = self.features.write_back.peek_written(&key);
-        self.objects.until_logged(&key).await?;
+        // A client whose commit was interrupted by a failover takes this reply for the acknowledgement. The previous leader
+        // may not have deleted the value that the commit replaced.
+        let epoch = self.objects.epoch();
+        if found
+            .as_ref()
+            .is_some_and(|found| found.version().epoch < epoch)
+        {
+            self.objects.until_cleared(&key).await?;
+        } else {
+            self.objects.until_logged(&key).await?;
+        }
         Ok(found.map(|found| self.location(&self.peek_readable(&found), None, false)))
     }
 
