@@ -203,6 +203,11 @@ pub const RULES: &[Rule] = &[
         "a new member joins the view only after it has dropped the chunks that it held before",
     ),
     rule(
+        "empty_start_ends_old_views",
+        Directed::EmptyStart,
+        "a leader that starts empty records at the witness that all earlier views are stale",
+    ),
+    rule(
         "epoch_above_record",
         Directed::SlowClock,
         "a leader replaces a record at the witness only with a higher epoch",

@@ -368,6 +368,8 @@ pub enum Directed {
     StaleMajority,
     /// After a leader has continued without one of two members, one with a slower clock starts empty.
     SlowClock,
+    /// A leader starts empty, and the next one reaches only a node of the earlier pool.
+    EmptyStart,
     /// The leader gets SIGTERM.
     Handover,
     /// The leader reaches most members, but not the other proxy.
@@ -558,6 +560,7 @@ impl Directed {
         Self::LateWitness,
         Self::StaleMajority,
         Self::SlowClock,
+        Self::EmptyStart,
         Self::Handover,
         Self::UnheardLeader,
         Self::CutOffFollower,
@@ -693,6 +696,7 @@ impl Directed {
             | Self::LateWitness
             | Self::StaleMajority
             | Self::SlowClock
+            | Self::EmptyStart
             | Self::LostHost
             | Self::GrowthOnHosts
             | Self::SlowStart
@@ -796,6 +800,7 @@ impl Directed {
             | Self::Uncommitted => Faults::Within,
             // These scenarios depend on an order of events that long random delays would break.
             Self::Overtaken
+            | Self::EmptyStart
             | Self::StaleMajority
             | Self::RefetchedPages
             | Self::LostExtent

@@ -13,7 +13,7 @@
 //! - records that there may be a backlog while its committed view could hold one, and acknowledges
 //!   no unflushed write before that;
 //! - continues without a quorum of its members only if the witness still names it, and records that
-//!   view, so that no later leader trusts the members that it left out;
+//!   view, so that no later leader trusts the members that it left out. It does the same if it starts empty;
 //! - steps down when another leader has written the record. The exception is its predecessor's
 //!   record, if it took over while the witness was unreachable.
 
@@ -406,6 +406,10 @@ impl LeaderRecord {
         // A leader with a higher epoch may have members that this one has not looked for.
         if self.epoch.get() != epoch || self.lease.is_fenced() {
             return Err(StepDown::OtherLeader);
+        }
+        // Earlier members may only be unreachable, and will miss the deletes of this pool.
+        if !fail_point("empty_start_ends_old_views") {
+            self.raise_min_view(ViewId { epoch, number: 0 });
         }
         loop {
             let last = self.last.lock().clone();

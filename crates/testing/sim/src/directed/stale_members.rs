@@ -112,6 +112,29 @@ pub(super) async fn slow_clock(world: &Arc<World>) {
     ask(world, &next, set(0)).await;
 }
 
+/// A leader reaches only a new node, and starts empty. The next one reaches only a node of the earlier pool.
+pub(super) async fn empty_start(world: &Arc<World>) {
+    world.witness.make_reliable(20);
+    let [first, second] = begin_with_members(world).await;
+    ask(world, &first, set(0)).await;
+    until_healthy(world).await;
+    let Ok([stale, replaced]) = <[Instance; 2]>::try_from(holders(world, 0)) else {
+        return;
+    };
+    partition_from_nodes(world, [(second.id, stale.name)]);
+    kill_proxy(world, &first);
+    kill_node(world, &replaced);
+    until_open(world, &second).await;
+    ask(world, &second, DELETE).await;
+    // So that the witness names members again.
+    ask(world, &second, set(1)).await;
+    let third = start_after(world, &second);
+    partition_from_nodes(world, [(third.id, replaced.name)]);
+    until_open(world, &third).await;
+    heal_partitions(world);
+    ask(world, &third, GET).await;
+}
+
 /// A leader continues with one of three members. The next one reaches only the other two, and takes
 /// over without the witness. It must step down when it finds the record.
 pub(super) async fn stale_majority(world: &Arc<World>) {
