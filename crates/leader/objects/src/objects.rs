@@ -503,16 +503,19 @@ impl Objects {
             }
             _ => {
                 // The backing store may outlive every process that knows the pool's clock, so an
-                // expired value has to be removed from it too.
+                // expired value has to be removed from it too. Its expiry may also come from a change
+                // that has failed, and that a new leader would not find on the nodes.
                 let (catalog, deletes) = (&self.shared.metadata.catalog, &self.shared.deletes);
-                if let Some(expired) = catalog.peek(key) {
-                    deletes.remove(&expired, Change::Expired, "expired");
-                }
-                // The expiry may come from a change that has failed, and that a new leader would not find.
-                if fail_point("expired_value_is_cleared") {
-                    self.shared.metadata.until_logged(key).await?;
-                } else {
-                    deletes.until_cleared(key).await?;
+                let expired = catalog.peek(key);
+                match expired.filter(|object| catalog.remove(object, Change::Expired)) {
+                    Some(expired) if fail_point("expired_value_is_cleared") => {
+                        deletes.delete_in_background(&expired, "expired");
+                    }
+                    Some(expired) => {
+                        let disposal = ChunkDisposal::of(&expired);
+                        deletes.delete(&expired, "expired", disposal).await?;
+                    }
+                    None => deletes.until_cleared(key).await?,
                 }
                 false
             }

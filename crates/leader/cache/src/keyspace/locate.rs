@@ -97,11 +97,10 @@ impl Keyspace {
         let found = self.features.write_back.peek_written(&key);
         // A client whose commit was interrupted by a failover takes this reply for the acknowledgement. The previous leader
         // may not have deleted the value that the commit replaced.
-        let epoch = self.objects.epoch();
-        if found
-            .as_ref()
-            .is_some_and(|found| found.version().epoch < epoch)
-        {
+        let is_as_recovered = |ObjectRef(object): &ObjectRef| {
+            object.write().epoch < self.objects.epoch() && !object.residence.is_parked()
+        };
+        if found.as_ref().is_some_and(is_as_recovered) {
             self.objects.until_cleared(&key).await?;
         } else {
             self.objects.until_logged(&key).await?;

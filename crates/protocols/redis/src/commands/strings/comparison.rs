@@ -44,6 +44,8 @@ pub(crate) async fn delete(keyspace: &Keyspace, name: &str, args: &[Bytes]) -> A
     };
     let keyspace = keyspace.hold(std::slice::from_ref(key)).await;
     let Some(value) = keyspace.find(key).await? else {
+        // Like `DEL`, this must keep an expired or deleted value from returning after a failover.
+        keyspace.delete(key).await?;
         return Ok(BytesFrame::Integer(0));
     };
     if let Some((option, with)) = option {
