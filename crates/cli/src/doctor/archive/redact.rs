@@ -15,8 +15,11 @@ pub(super) fn urls(text: &str) -> String {
         result += "://";
         let end = after.find(|letter: char| letter.is_whitespace() || letter == '"');
         let word = &after[..end.unwrap_or(after.len())];
-        // A list of URLs has no spaces.
-        let url = word.split_once("://").map_or(word, |(first, _)| first);
+        // A list of URLs has no spaces. Without a comma, what looks like the next scheme may be a part of the password.
+        let url = match word.split_once("://") {
+            Some((first, _)) if first.contains(',') || !has_password(first) => first,
+            _ => word,
+        };
         let start = start_of_host(url);
         if start > 0 {
             result += REDACTED;
@@ -36,14 +39,28 @@ pub(super) fn urls(text: &str) -> String {
 
 /// Returns the offset of the host in a URL without its scheme.
 fn start_of_host(url: &str) -> usize {
-    let authority = url.split('/').next().unwrap_or_default();
     // A password may have a slash that was not escaped. In a path, `@` usually starts a revision or a digest.
-    let is_port = |text: &str| text.parse::<u16>().is_ok();
-    let has_password = authority
-        .rsplit_once(':')
-        .is_some_and(|(_, end)| !is_port(end));
-    let searched = if has_password { url } else { authority };
+    let searched = if has_password(url) {
+        url
+    } else {
+        authority(url)
+    };
     searched.rfind('@').map_or(0, |at| at + 1)
+}
+
+/// Returns whether a URL without its scheme has a colon before its path that is no part of an address with a port.
+fn has_password(url: &str) -> bool {
+    let authority = authority(url);
+    let ipv6 = authority
+        .strip_prefix('[')
+        .and_then(|rest| rest.split_once(']'));
+    let rest = ipv6.map_or(authority, |(_, port)| port);
+    rest.split_once(':')
+        .is_some_and(|(_, end)| end.parse::<u16>().is_err())
+}
+
+fn authority(url: &str) -> &str {
+    url.split('/').next().unwrap_or_default()
 }
 
 /// Returns `value` if the variable `name` is a setting, and not a credential.
@@ -126,6 +143,14 @@ mod tests {
         let text =
             "hf://acme/tiny@main oci://host:5000/app@sha256:12 http://[::1]:80/a, s3://b/c \"://";
         assert_eq!(urls(text), text);
+    }
+
+    #[test]
+    fn password_may_look_like_a_port_or_a_scheme() {
+        for password in ["secret://", "secret:1/", "a@secret://b"] {
+            let redacted = urls(&format!("redis://user:{password}@host:1/0"));
+            assert_eq!(redacted, "redis://REDACTED@host:1/0");
+        }
     }
 
     proptest! {
