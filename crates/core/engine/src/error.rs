@@ -80,6 +80,18 @@ pub enum Refusal {
 }
 
 impl Error {
+    /// Replaces [`Self::NoWrite`] with an error that Redis clients retry, because they know nothing of writes that a front
+    /// opens for them.
+    #[must_use]
+    pub fn for_front_upload(self) -> Self {
+        match self {
+            Self::NoWrite => {
+                Self::Unreachable("the upload was interrupted; the key is unchanged".into())
+            }
+            error => error,
+        }
+    }
+
     /// Returns whether the peer does not know the request's command, or one of its options.
     pub fn is_unsupported(&self) -> bool {
         matches!(

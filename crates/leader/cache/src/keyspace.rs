@@ -406,7 +406,8 @@ impl Keyspace {
         let upload = match source.sent().cloned() {
             Some(sent) => {
                 let key = Bytes::copy_from_slice(&key);
-                self.objects.take_over_write(key, &sent, size).await
+                let taken = self.objects.take_over_write(key, &sent, size).await;
+                taken.map_err(Error::for_front_upload)
             }
             None => self.objects.upload(&key, size, blind, source).await,
         }?;

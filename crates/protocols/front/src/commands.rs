@@ -396,7 +396,7 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
     ) -> Result<UploadedValue, String> {
         let value = Body(self.client.value());
         let sent = self.uploader.send(to.proxy, key, length, value).await;
-        sent.map_err(|error| format_error_reply(&error))
+        sent.map_err(|error| format_error_reply(&error.for_front_upload()))
     }
 
     /// Streams a large argument to the leader as it arrives.

@@ -1,7 +1,7 @@
 //! Tests of the front protocol: progress marks, session restoration and command retries.
 
 use infinicache_socket::client_listener::ClientListener;
-use infinicache_wire::{Version, front, front::Mark};
+use infinicache_wire::{Version, WriteId, front, front::Mark};
 use redis_protocol::resp2::types::BytesFrame;
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
@@ -115,6 +115,22 @@ async fn marks_count_answered_commands() {
     front.send(b"QUIT\r\n").await;
     for line in ["+OK", "@+1", "@end", CLOSED] {
         assert_eq!(front.line().await, line);
+    }
+}
+
+#[tokio::test]
+async fn lost_upload_gives_an_error_that_clients_retry() {
+    let server = Running::start().await;
+    let mut front = Front::begin_as_peer(&server, b"").await;
+    front.answers().await;
+    front.ask("SET k old").await;
+    // A write of an earlier leader that cannot be adopted, and one that this leader does not know.
+    for epoch in [0, u64::MAX] {
+        let write = WriteId { epoch, sequence: 1 };
+        let set = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n@2000000 {write} 1\r\n");
+        let refusal = "-TRYAGAIN unreachable: the upload was interrupted; the key is unchanged";
+        assert_eq!(front.ask(&set).await, [refusal, "@+1"]);
+        assert_eq!(front.ask("GET k").await, ["$3", "old", "@+1"]);
     }
 }
 
