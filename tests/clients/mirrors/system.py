@@ -46,6 +46,17 @@ def kill(pid):
         os.kill(pid, signal.SIGKILL)
 
 
+def freeze(pid: int) -> None:
+    """Sends SIGSTOP, and waits until all threads have stopped. On a busy machine, some serve requests until then."""
+
+    def is_frozen() -> bool:
+        stats = [path.read_text() for path in Path(f"/proc/{pid}/task").glob("*/stat")]
+        return all(stat.rpartition(") ")[2][0] in "TZX" for stat in stats)
+
+    os.kill(pid, signal.SIGSTOP)
+    until(is_frozen, f"process {pid} has stopped", interval=0.001)
+
+
 def hold_port(stack, port):
     """Binds a socket until `stack` is closed, and returns its port. The socket does not listen, so Linux refuses
     connections, and lets a server with SO_REUSEADDR listen there. It gives the port to nobody who asks for any."""

@@ -5,7 +5,7 @@ import signal
 
 from mirrors.cache import Cache
 from mirrors.clients import fetch
-from mirrors.system import LOCAL, MIB, WAIT_TIMEOUT, until
+from mirrors.system import LOCAL, MIB, WAIT_TIMEOUT, freeze, until
 
 from .case import Case
 from .origin import KEYS, client
@@ -129,7 +129,7 @@ class Stops(BacklogCase):
         self.assertEqual(len(pids), proxies)
         try:
             for pid in pids:
-                os.kill(pid, signal.SIGSTOP)
+                freeze(pid)
             cache.process.terminate()
             until(lambda: "final_flush_awaits_leader" in cache.logged(), "`up` has noticed it")
         finally:

@@ -4,14 +4,13 @@ import contextlib
 import json
 import os
 import re
-import signal
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from mirrors.cache import BINARY
-from mirrors.system import LOCAL, MIB, WAIT_TIMEOUT, until
+from mirrors.system import LOCAL, MIB, WAIT_TIMEOUT, freeze, until
 
 from .case import VARIABLES, Case
 from .origin import client
@@ -98,7 +97,7 @@ class Workers(WorkerCase):
         self.start_front(AWS_SECRET_ACCESS_KEY="wrong")
         self.start_front(self.bucket.replace("s3://origin", "s3://other"))
         frozen = self.start_front()
-        frozen.send_signal(signal.SIGSTOP)
+        freeze(frozen.pid)
         self.addCleanup(frozen.kill)
         self.save()
         self.assertEqual(self.moved_by("worker"), 0)
