@@ -146,6 +146,17 @@ class Figures(Case):
                     self.check_next_load(loads)
                 self.doCleanups()
 
+    def test_read_of_a_moved_object_counts_once(self):
+        """The front remembers where the object was, so it has to look it up twice."""
+        loads = Loads(self, seed=0)
+        _, front = loads.servers[1]
+        for _ in range(3):
+            for _ in range(4):
+                loads.received += len(fetch(front, "/first/d.bin").body)
+                until(lambda: loads.cached("s3://first/")["cached_bytes"], "the object is cached")
+            self.cache.command("evict", "s3://first/d.bin")
+        self.assertEqual(sum(self.settled_sources(loads).values()), loads.received)
+
     def settled_sources(self, loads):
         """Waits for the reports of all reads, and returns their bytes by source."""
         until(lambda: sum(loads.report()["read_bytes"].values()) >= loads.received, "all reads are counted")

@@ -13,8 +13,9 @@ use infinicache_engine::{Error, Holders, Pool, Refusal, Reservation, read::strip
 use infinicache_erasure::Geometry;
 use infinicache_host::{boxed, clock};
 use infinicache_wire::{
+    Version,
     control::{ControlCommand, Located},
-    pages::Wanted,
+    pages::{Offsets, Wanted},
 };
 use redis_protocol::resp2::types::BytesFrame;
 
@@ -59,6 +60,20 @@ struct Plan {
     reuses_tokens: bool,
     options: LookupOptions,
     early: Option<(EarlyReads, Reservation)>,
+    /// Set if an earlier attempt has counted the read, so that this one must not.
+    counted: Option<CountedRead>,
+}
+
+/// What the leader said about a read when it counted it.
+#[derive(Clone, Copy)]
+struct CountedRead {
+    version: Version,
+    is_cached: bool,
+}
+
+/// A reply that is of no use, so that the lookup must be repeated.
+struct Stale {
+    counted: Option<CountedRead>,
 }
 
 /// A lookup's result: `None` if the key does not exist.
@@ -104,8 +119,8 @@ impl LeaderClient {
         for ((key, plan), reply) in keys.iter().zip(plans).zip(replies) {
             let before = plan.before.clone();
             let result = self.confirm(key, plan, reply);
-            if result.is_none() {
-                stale.push((results.len(), before));
+            if let Err(Stale { counted }) = result {
+                stale.push((results.len(), before, counted));
             }
             results.push(result.unwrap_or(Ok(None)));
         }
@@ -119,25 +134,28 @@ impl LeaderClient {
                 holder: None,
                 reports: options.reports && self.reports_reads(),
             };
-            let plain = |before| Plan {
+            let plain = |before, counted| Plan {
                 before,
                 options,
+                counted,
                 ..Plan::default()
             };
-            let request = |(at, _): &(usize, _)| self.request(&keys[*at], range, &plain(None));
+            let request = |&(at, _, counted): &(usize, _, _)| {
+                self.request(&keys[at], range, &plain(None, counted))
+            };
             let requests: Vec<_> = stale.iter().map(request).collect();
             let replies = self
                 .control()
                 .pipeline_in_batch(Step::Prepare, requests)
                 .await;
-            for ((at, before), reply) in mem::take(&mut stale).into_iter().zip(replies) {
-                match self.confirm(&keys[at], plain(before.clone()), reply) {
-                    Some(result) => results[at] = result,
-                    None => stale.push((at, before)),
+            for ((at, before, counted), reply) in mem::take(&mut stale).into_iter().zip(replies) {
+                match self.confirm(&keys[at], plain(before.clone(), counted), reply) {
+                    Ok(result) => results[at] = result,
+                    Err(Stale { counted }) => stale.push((at, before, counted)),
                 }
             }
         }
-        for (at, _) in stale {
+        for (at, ..) in stale {
             let text = "the leader was replaced by an older release";
             results[at] = Err(Error::Unreachable(text.into()));
         }
@@ -239,7 +257,10 @@ impl LeaderClient {
             peek: false,
             holder: plan.options.holder,
             wanted: self.knows_pages().then(|| Wanted {
-                offsets: range.clone().into(),
+                offsets: match plan.counted {
+                    Some(_) => Offsets::NONE,
+                    None => range.clone().into(),
+                },
                 database: None,
                 reports: plan.options.reports,
             }),
@@ -247,13 +268,16 @@ impl LeaderClient {
         locate.encode()
     }
 
-    /// Returns the result that `reply` gives, or `None` if the plan relied on a stale hint.
+    /// Returns the result that `reply` gives. Fails if the plan relied on a stale hint.
     fn confirm(
         &self,
         key: &Bytes,
         plan: Plan,
         reply: Result<(BytesFrame, Owner), Error>,
-    ) -> Option<Lookup> {
+    ) -> Result<Lookup, Stale> {
+        let stale = Stale {
+            counted: plan.counted,
+        };
         if plan.fetches_value {
             return match reply {
                 // An empty reply may mean that the key does not exist.
@@ -261,25 +285,25 @@ impl LeaderClient {
                     if (1..=SMALL_VALUE_MAX).contains(&value.len()) =>
                 {
                     // Copied, or the value would keep the connection's buffer alive.
-                    Some(Ok(Some(Found::Value(Bytes::copy_from_slice(&value)))))
+                    Ok(Ok(Some(Found::Value(Bytes::copy_from_slice(&value)))))
                 }
                 // The user may be allowed to locate values, but not to run `GETRANGE`.
                 Err(Error::Refused(_)) => {
                     self.stop_fetching_values();
-                    None
+                    Err(stale)
                 }
-                Ok(_) | Err(Error::Lost { .. } | Error::OutOfMemory(_)) => None,
-                Err(error) => Some(Err(error)),
+                Ok(_) | Err(Error::Lost { .. } | Error::OutOfMemory(_)) => Err(stale),
+                Err(error) => Ok(Err(error)),
             };
         }
-        let (located, owner) = match reply {
+        let (mut located, owner) = match reply {
             Ok((BytesFrame::Null, _)) => {
                 self.recent().remove(key);
-                return Some(Ok(None));
+                return Ok(Ok(None));
             }
             Ok((reply, owner)) => match document::<Located>(reply) {
                 Ok(located) => (located, owner),
-                Err(error) => return Some(Err(error)),
+                Err(error) => return Ok(Err(error)),
             },
             Err(Error::Refused(Refusal::UnknownOption)) => {
                 // The next attempt has no options, which may be all that the leader lacks.
@@ -288,10 +312,20 @@ impl LeaderClient {
                 } else if plan.options.holder.is_none() {
                     self.stop_using_pages();
                 }
-                return None;
+                return Err(stale);
             }
-            Err(error) => return Some(Err(error)),
+            Err(error) => return Ok(Err(error)),
         };
+        // The reply to an empty range never says that it is cached.
+        if let Some(counted) = plan.counted
+            && counted.version == located.version
+        {
+            located.is_cached = counted.is_cached;
+        }
+        let counted = Some(CountedRead {
+            version: located.version,
+            is_cached: located.is_cached,
+        });
         let before = plan.before.as_deref();
         let is_same =
             before.is_some_and(|it| (it.write, &it.members) == (located.write, &located.members));
@@ -299,15 +333,15 @@ impl LeaderClient {
         let early = plan.early.filter(|_| is_same).map(|(early, _)| early);
         let found = match LocatedValue::new(self.clone(), located, Some(owner)) {
             Ok(found) => found.with_early_reads(early),
-            Err(error) => return Some(Err(error)),
+            Err(error) => return Ok(Err(error)),
         };
         if plan.reuses_tokens && !is_same {
-            return None;
+            return Err(Stale { counted });
         }
         if !is_same || before.is_some_and(|it| it.is_volatile) {
             self.remember(key, &found, before.is_some() && !is_same);
         }
-        Some(Ok(Some(Found::Located(found))))
+        Ok(Ok(Some(Found::Located(found))))
     }
 
     fn remember(&self, key: &Bytes, found: &LocatedValue, is_volatile: bool) {
