@@ -560,3 +560,13 @@ async fn repeated_unit_leaves_the_verified_one_alone() {
         wire[100_000] ^= 1;
     }
 }
+
+#[tokio::test]
+async fn reset_that_a_write_meets_first_is_a_failure() {
+    // As after a reset, the write fails, and the read then finds an ordinary end.
+    let (writer, remote) = duplex(1);
+    drop(remote);
+    let mux = Mux::start(tokio::io::empty(), writer, Decoder::new(), drop);
+    assert_eq!(mux.link(MEMBER).call(get(0)).await, Reply::Unreachable);
+    assert!(mux.has_failed());
+}
