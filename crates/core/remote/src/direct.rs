@@ -404,6 +404,8 @@ impl Direct {
         if peers.len() >= MAX_PEERS {
             peers.clear();
         }
+        // A restarted node has a new address or key, so no request will notice that its old link has closed.
+        peers.values().for_each(|peer| peer.drop_ended_link());
         let (address, fingerprint) = key.clone();
         let peer = Peer::new(address, fingerprint, self.head_start);
         peers.insert(key, peer.clone());

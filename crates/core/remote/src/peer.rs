@@ -31,8 +31,8 @@ const BUSY_FOR: Duration = Duration::from_secs(4);
 /// How often a request checks whether a busy node may be dialed again.
 const BUSY_POLL: Duration = Duration::from_millis(50);
 
-/// The maximum number of presented tokens to remember.
-const MAX_PRESENTED: usize = 16_384;
+/// The maximum number of presented tokens to remember. A node keeps no more than this for one link either.
+const MAX_PRESENTED: usize = 4096;
 
 /// The connection state of one node.
 #[derive(Debug)]
@@ -123,6 +123,11 @@ impl Peer {
         }
         linked.presented.insert((token.write, token.right), until);
         Some(linked.link.clone())
+    }
+
+    /// Frees the link and its tokens if it has closed.
+    pub(crate) fn drop_ended_link(&self) {
+        self.state.lock().drop_ended(clock::now());
     }
 
     /// Waits for the rest of the head start, and returns whether the attempt to connect has ended.

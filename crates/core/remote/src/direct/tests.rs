@@ -131,6 +131,22 @@ fn get_of_first_chunk() -> Request {
 }
 
 #[tokio::test]
+async fn closed_link_of_a_replaced_node_is_freed() {
+    let direct = Direct::new(Duration::ZERO, false);
+    let _routes = locate(&direct, &[node("first").await], &[1]);
+    assert_eq!(answers(&direct, GONE, 0, 1).await, "first");
+    let Some(Path::Linked(replaced, link)) = direct.path(MemberId(1), &get_of_first_chunk()) else {
+        panic!("the node has no link");
+    };
+    let _routes = locate(&direct, &[node("second").await], &[1]);
+    assert!(replaced.is_reachable(), "an open link was dropped");
+
+    link.mux().close();
+    let _routes = locate(&direct, &[node("third").await], &[1]);
+    assert!(!replaced.is_reachable(), "a closed link was kept");
+}
+
+#[tokio::test]
 async fn client_that_must_encrypt_ignores_plain_routes() {
     let direct = Direct::new(Duration::ZERO, true);
     assert!(direct.wants_routes());
