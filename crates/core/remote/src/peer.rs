@@ -62,8 +62,34 @@ struct PeerState {
 struct Linked {
     link: MuxLink,
     since: Instant,
-    /// The tokens that the node has, each with its expiry on the local clock.
-    presented: IdMap<(WriteId, Permission), Instant>,
+    presented: PresentedTokens,
+}
+
+/// The tokens that the node has, each with its expiry on the local clock.
+#[derive(Debug, Default)]
+struct PresentedTokens(IdMap<(WriteId, Permission), Instant>);
+
+impl PresentedTokens {
+    fn expiry(&self, operation: (WriteId, Permission)) -> Option<Instant> {
+        self.0.get(&operation).copied()
+    }
+
+    fn insert(&mut self, operation: (WriteId, Permission), until: Instant, now: Instant) {
+        let Self(tokens) = self;
+        if tokens.len() == tokens.capacity() {
+            tokens.retain(|_, until| now < *until);
+            // Without spare room, each of the next tokens could need another pass.
+            tokens.reserve(tokens.len() / 4);
+        }
+        if tokens.len() >= MAX_PRESENTED {
+            tokens.clear();
+        }
+        tokens.insert(operation, until);
+    }
+
+    fn clear(&mut self) {
+        self.0.clear();
+    }
 }
 
 impl Peer {
@@ -91,7 +117,7 @@ impl Peer {
         let state = self.state.lock();
         let linked = state.linked.as_ref()?;
         let is_usable =
-            *linked.presented.get(&operation)? >= until && !linked.link.mux().is_closed();
+            linked.presented.expiry(operation)? >= until && !linked.link.mux().is_closed();
         is_usable.then(|| linked.link.clone())
     }
 
@@ -118,10 +144,9 @@ impl Peer {
         if !linked.link.mux().post(token.to_frame()) {
             return None;
         }
-        if linked.presented.len() >= MAX_PRESENTED {
-            linked.presented.clear();
-        }
-        linked.presented.insert((token.write, token.right), until);
+        linked
+            .presented
+            .insert((token.write, token.right), until, clock::now());
         Some(linked.link.clone())
     }
 
@@ -233,7 +258,7 @@ impl Peer {
                     // The member ID is unused on a direct link.
                     link: mux.link(MemberId(0)),
                     since: clock::now(),
-                    presented: IdMap::default(),
+                    presented: PresentedTokens::default(),
                 });
             }
             Err(error) => {
@@ -260,4 +285,24 @@ impl PeerState {
 
 fn random() -> u32 {
     random::u32().unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn expired_tokens_make_room_for_new_ones() {
+        let operation = |sequence| (WriteId { epoch: 1, sequence }, Permission::Get);
+        let lifetime = Duration::from_secs(100);
+        let mut now = clock::now();
+        let mut presented = PresentedTokens::default();
+        for sequence in 100..10_000 {
+            now += Duration::from_secs(1);
+            presented.insert(operation(sequence), now + lifetime, now);
+            assert!(presented.0.len() < 500);
+            let oldest_valid = (sequence - 99).max(100);
+            assert!(presented.expiry(operation(oldest_valid)).is_some());
+        }
+    }
 }

@@ -1,10 +1,13 @@
 //! Remembers where recently read values were. An entry is only a hint, which the leader confirms.
 
-use std::sync::Arc;
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use infinicache_erasure::Geometry;
-use infinicache_host::hash::HashMap;
+use infinicache_host::{clock, hash::HashMap};
 use infinicache_wire::{MemberId, WriteId};
 use parking_lot::Mutex;
 
@@ -12,6 +15,12 @@ use crate::direct::Registration;
 
 /// The approximate memory for the entries of one cache, in bytes.
 const MAX_BYTES: usize = 16 << 20;
+
+/// How long an entry is kept without a read. By then, the tokens that make a location useful have expired.
+const MAX_IDLE: Duration = Duration::from_secs(300);
+
+/// The least time between two searches for idle entries.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The approximate size of an entry without its key and routes, and of one route, in bytes.
 const ENTRY_BYTES: usize = 256;
@@ -43,37 +52,65 @@ pub(crate) struct RecentReads(Mutex<Entries>);
 
 #[derive(Debug, Default)]
 struct Entries {
-    hints: HashMap<Bytes, Hint>,
+    hints: HashMap<Bytes, Entry>,
     bytes: usize,
+    last_sweep: Option<Instant>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    hint: Hint,
+    last_read: Instant,
+}
+
+impl Entries {
+    fn retain(&mut self, mut keeps: impl FnMut(&Entry) -> bool) {
+        for (key, entry) in self.hints.extract_if(|_, entry| !keeps(entry)) {
+            self.bytes -= size(&key, &entry.hint);
+        }
+    }
 }
 
 impl RecentReads {
     pub(crate) fn get(&self, key: &[u8]) -> Option<Hint> {
-        self.0.lock().hints.get(key).cloned()
+        let mut entries = self.0.lock();
+        let entry = entries.hints.get_mut(key)?;
+        entry.last_read = clock::now();
+        Some(entry.hint.clone())
     }
 
     pub(crate) fn insert(&self, key: &Bytes, hint: Hint) {
-        let Entries { hints, bytes } = &mut *self.0.lock();
-        *bytes += size(key, &hint);
-        if let Some(old) = hints.insert(key.clone(), hint) {
-            *bytes -= size(key, &old);
+        let now = clock::now();
+        let mut entries = self.0.lock();
+        if entries
+            .last_sweep
+            .is_none_or(|at| now >= at + SWEEP_INTERVAL)
+        {
+            entries.last_sweep = Some(now);
+            entries.retain(|entry| now < entry.last_read + MAX_IDLE);
         }
-        // Evicting a random quarter needs no bookkeeping when an entry is used.
-        while *bytes > MAX_BYTES {
+        entries.bytes += size(key, &hint);
+        let entry = Entry {
+            hint,
+            last_read: now,
+        };
+        if let Some(old) = entries.hints.insert(key.clone(), entry) {
+            entries.bytes -= size(key, &old.hint);
+        }
+        // Evicting a random quarter needs no order among the entries.
+        while entries.bytes > MAX_BYTES {
             let mut position = 0;
-            hints.retain(|key, hint| {
+            entries.retain(|_| {
                 position += 1;
-                let is_kept = position % 4 != 1;
-                *bytes -= if is_kept { 0 } else { size(key, hint) };
-                is_kept
+                position % 4 != 1
             });
         }
     }
 
     pub(crate) fn remove(&self, key: &[u8]) {
-        let Entries { hints, bytes } = &mut *self.0.lock();
-        if let Some(old) = hints.remove(key) {
-            *bytes -= size(key, &old);
+        let mut entries = self.0.lock();
+        if let Some(old) = entries.hints.remove(key) {
+            entries.bytes -= size(key, &old.hint);
         }
     }
 }
@@ -97,9 +134,26 @@ mod tests {
         for length in (1..=40).map(|shorter| long.len() - shorter) {
             recent.insert(&long.slice(..length), Hint::Small);
             let entries = recent.0.lock();
-            let sizes = entries.hints.iter().map(|(key, hint)| size(key, hint));
+            let sizes = entries
+                .hints
+                .iter()
+                .map(|(key, entry)| size(key, &entry.hint));
             assert_eq!(entries.bytes, sizes.sum::<usize>());
             assert!((1..=MAX_BYTES).contains(&entries.bytes));
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn entries_that_are_not_read_expire() {
+        let recent = RecentReads::default();
+        recent.insert(&"once".into(), Hint::Small);
+        recent.insert(&"often".into(), Hint::Small);
+        for _ in 0..2 {
+            tokio::time::advance(MAX_IDLE / 2).await;
+            assert!(recent.get(b"often").is_some());
+        }
+        recent.insert(&"new".into(), Hint::Small);
+        assert!(recent.get(b"once").is_none());
+        assert!(recent.get(b"often").is_some());
     }
 }
