@@ -15,7 +15,7 @@ use infinicache_host::{boxed, clock};
 use infinicache_wire::{
     Version,
     control::{ControlCommand, Located},
-    pages::{Offsets, Wanted},
+    pages::{Offsets, PAGE_BYTES, Wanted},
 };
 use redis_protocol::resp2::types::BytesFrame;
 
@@ -64,7 +64,7 @@ struct Plan {
     counted: Option<CountedRead>,
 }
 
-/// What the leader said about a read when it counted it.
+/// The parts of the reply to a counted lookup that its repetition needs.
 #[derive(Clone, Copy)]
 struct CountedRead {
     version: Version,
@@ -322,7 +322,8 @@ impl LeaderClient {
         {
             located.is_cached = counted.is_cached;
         }
-        let counted = Some(CountedRead {
+        // A longer value needs the extents of the real range. Gateways count its long reads as they deliver them.
+        let counted = (located.size <= PAGE_BYTES).then_some(CountedRead {
             version: located.version,
             is_cached: located.is_cached,
         });
