@@ -76,7 +76,7 @@ impl PresentedTokens {
 
     fn insert(&mut self, operation: (WriteId, Permission), until: Instant, now: Instant) {
         let Self(tokens) = self;
-        if tokens.len() == tokens.capacity() {
+        if tokens.len() >= tokens.capacity().min(MAX_PRESENTED) {
             tokens.retain(|_, until| now < *until);
             // Without spare room, each of the next tokens could need another pass.
             tokens.reserve(tokens.len() / 4);
