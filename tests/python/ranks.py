@@ -27,6 +27,10 @@ def _main(rendezvous: dict[str, Any], environment: dict[str, str], work: Callabl
         # In place of torchrun's variables, whose store would listen on all addresses.
         original(*arguments, **rendezvous | options)
         NEVER_FREED.append(dist.group.WORLD)
+        # A rank that exits while another is still connecting makes that one fail.
+        store = dist.distributed_c10d._get_default_store()
+        store.set(f"connected-{dist.get_rank()}", "")
+        store.wait([f"connected-{rank}" for rank in range(dist.get_world_size())])
 
     dist.init_process_group = init_process_group
     work()
