@@ -40,6 +40,11 @@ fn flush() {
 }
 
 #[test]
+fn abandoned_puts() {
+    run("test_abandoned");
+}
+
+#[test]
 fn copies() {
     run("test_copies");
 }

@@ -15,6 +15,9 @@ pub fn is_staged(key: &[u8]) -> bool {
 /// Like [`STAGED`], for the pieces of a large put.
 pub const SEGMENTS: &str = "segments/";
 
+/// The name of the empty value beside the [`SEGMENTS`] of a put that is in progress.
+pub const SEGMENTS_RECORD: &str = "record";
+
 /// Returns whether a key in [`HiddenDatabase::Uploads`] is among the [`SEGMENTS`].
 pub fn is_segment(key: &[u8]) -> bool {
     is_in(SEGMENTS, key)

@@ -1,5 +1,6 @@
 //! Starts the cache's background tasks.
 
+mod abandoned_puts;
 mod jobs;
 mod policy_file;
 mod sweep;

@@ -6,15 +6,26 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use infinicache_host::{stall_point, task};
 use infinicache_objects::Object;
 use infinicache_parking::{Backups, ParkingSweep};
 use infinicache_read_through::{UnreadLimits, UnreadSweep};
 use infinicache_wire::NodeClass;
 use tokio::time;
-use tracing::warn;
+use tracing::{debug, warn};
 
+use super::abandoned_puts::{self, MAX_SEGMENTS_PER_SWEEP};
 use crate::{cache::Cache, tier_options::TierOptions};
+
+/// The work that a visit of all objects leaves to be done.
+#[derive(Default)]
+struct Due {
+    /// The objects that need a backup, most overdue first.
+    backups: Vec<Weak<Object>>,
+    /// The stored keys of segments whose put was abandoned.
+    abandoned: Vec<Bytes>,
+}
 
 /// Runs a round at regular intervals. Never returns.
 pub(crate) async fn run(cache: Cache, options: Arc<TierOptions>, backups: Option<Arc<Backups>>) {
@@ -32,7 +43,10 @@ pub(crate) async fn run(cache: Cache, options: Arc<TierOptions>, backups: Option
                 .await
                 .unwrap_or_default();
             if let Some(backups) = &backups {
-                let _ = time::timeout_at(end, backups.begin_all(due)).await;
+                let _ = time::timeout_at(end, backups.begin_all(due.backups)).await;
+            }
+            if let Err(error) = abandoned_puts::delete(&cache.objects, due.abandoned).await {
+                debug!(%error, "cannot delete the segments of an abandoned put");
             }
         }
         time::sleep_until(end).await;
@@ -82,16 +96,23 @@ fn check_classes(cache: &Cache, logged: &BTreeSet<NodeClass>) -> BTreeSet<NodeCl
     missing
 }
 
-/// Drops and parks the objects that are due, and returns those that need a backup, most overdue first.
-fn park_due(cache: &Cache, options: &TierOptions) -> Vec<Weak<Object>> {
+/// Drops and parks the objects that are due, and returns the remaining work.
+fn park_due(cache: &Cache, options: &TierOptions) -> Due {
     let limits = UnreadLimits {
         keep_unread: options.keep_unread,
         drop_pages_when_idle: options.drop_pages_when_idle,
     };
     let mut unread = UnreadSweep::new(&cache.features.read_through, limits);
     let mut parking = ParkingSweep::new(&cache.features.parking, options.parking());
+    let mut abandoned = Vec::new();
     cache.objects.catalog().for_each(|object| {
         if !cache.objects.catalog().is_visible(&object) && !object.has_origin_bytes() {
+            return;
+        }
+        if abandoned.len() < MAX_SEGMENTS_PER_SWEEP
+            && abandoned_puts::is_abandoned(&cache.objects, &object)
+        {
+            abandoned.push(Bytes::copy_from_slice(object.key()));
             return;
         }
         // Idle time has a resolution of one second, so the true value may be almost a second less.
@@ -111,5 +132,8 @@ fn park_due(cache: &Cache, options: &TierOptions) -> Vec<Weak<Object>> {
         }
     });
     unread.finish();
-    parking.finish()
+    Due {
+        backups: parking.finish(),
+        abandoned,
+    }
 }

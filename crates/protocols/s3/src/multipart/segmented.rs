@@ -1,14 +1,21 @@
 //! Stores a large put as a hidden upload of [segments](crate::writes::segments). The object then spreads over all
 //! nodes, and can be evicted in part after a flush.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use infinicache_engine::Error;
-use infinicache_host::task;
+use infinicache_engine::{Error, Expiry, WriteOptions};
+use infinicache_host::{clock, task};
 use infinicache_http::{ByteStream, Store, UploadFailure};
 use infinicache_wire::{
-    Attributes, hidden_database::SEGMENTS, listing::ListEntry, write_back::UNFLUSHED,
+    Attributes,
+    hidden_database::{SEGMENTS, SEGMENTS_RECORD},
+    listing::ListEntry,
+    write_back::UNFLUSHED,
 };
+use tokio::sync::oneshot;
+use tracing::debug;
 
 use super::upload::{self, Upload, open_part};
 use crate::{
@@ -32,11 +39,20 @@ const SPREAD_SEGMENT_BYTES: u64 = 32 << 20;
 /// The size beyond which a put is cut even in a small pool, which may grow later.
 const ALWAYS_SPREAD_BYTES: u64 = 256 << 20;
 
+/// How long a put's record outlives its gateway. The leader then deletes the segments. With the renewals below, a
+/// running put outlasts 100 s without a leader.
+const RECORD_LIFETIME: Duration = Duration::from_secs(120);
+
+/// The time between two renewals of a put's record. Most puts end before the first.
+const RECORD_RENEWAL: Duration = Duration::from_secs(20);
+
 /// The hidden values of one put. Dropping it deletes those that are left.
 struct HiddenUpload {
     store: Store,
     prefix: Bytes,
     parts: Vec<ListEntry>,
+    /// The record is renewed until this is dropped.
+    renewals: Option<oneshot::Sender<()>>,
 }
 
 /// Returns whether `content` is cut. A client that sends to the nodes itself uploads parts anyway.
@@ -157,6 +173,7 @@ impl HiddenUpload {
                 .bucket
                 .stored_key(&format!("{SEGMENTS}{}/", Upload::new_id()?)),
             parts: Vec::new(),
+            renewals: None,
         })
     }
 
@@ -177,11 +194,27 @@ impl HiddenUpload {
     }
 
     /// Stores the value that a composition consumes, so that it cannot apply twice.
-    async fn begin(&self) -> Result<(), Error> {
-        let key = self.key("record");
-        let options = upload::options();
-        let storing = self.store.put_empty(&key, Attributes::default(), &options);
-        storing.await.map(drop)
+    async fn begin(&mut self) -> Result<(), Error> {
+        let key = self.key(SEGMENTS_RECORD);
+        let options = WriteOptions {
+            expiry: Expiry::After(RECORD_LIFETIME.as_millis() as u64),
+            ..WriteOptions::default()
+        };
+        self.store
+            .put_empty(&key, Attributes::default(), &options)
+            .await?;
+
+        let (renewals, mut ended) = oneshot::channel();
+        self.renewals = Some(renewals);
+        let leader = self.store.leader().clone();
+        task::spawn(async move {
+            while clock::within(RECORD_RENEWAL, &mut ended).await.is_none() {
+                if let Err(error) = leader.control().expire(&key, RECORD_LIFETIME).await {
+                    debug!(%error, "cannot renew the record of a put");
+                }
+            }
+        });
+        Ok(())
     }
 
     /// Stores `segments`. Returns the bytes for which the pool had no room, if there are any.
@@ -216,7 +249,11 @@ impl HiddenUpload {
     /// Returns the object that consists of the stored segments.
     fn composed(&self, metadata: Metadata, digests: Digests) -> Composed {
         Composed {
-            composition: upload::composition(self.key("record"), self.prefix.clone(), &self.parts),
+            composition: upload::composition(
+                self.key(SEGMENTS_RECORD),
+                self.prefix.clone(),
+                &self.parts,
+            ),
             metadata,
             digests,
         }
