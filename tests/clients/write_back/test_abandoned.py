@@ -15,7 +15,9 @@ from .origin import client
 
 SEGMENT_BYTES = 8 * MIB
 BODY = os.urandom(SEGMENT_BYTES + 2 * MIB)
-FIRST_BYTES = SEGMENT_BYTES + MIB
+# The slow put sends so little of its second segment that it opens no write, which the leader would abort as idle.
+TRICKLE_BYTES = 256
+FIRST_BYTES = SEGMENT_BYTES + TRICKLE_BYTES
 # How long the record of a put outlives its gateway.
 RECORD_SECONDS = 120
 
@@ -34,7 +36,7 @@ class Abandoned(Case):
         return json.loads(self.page("/report"))["objects"]
 
     def test_segments_of_a_dead_gateway_are_deleted_and_those_of_a_slow_put_stay(self) -> None:
-        self.start()
+        self.start(",survive=nodes,backlog=28MiB", hosts="a" * 8)
         port = self.sandbox.port()
         line = f"front --listen {LOCAL}:0 --s3-port {port} --server {LOCAL}:{self.port} --bucket {self.bucket}"
         front = self.sandbox.start([BINARY, *line.split()], self.log, **VARIABLES)
@@ -52,8 +54,8 @@ class Abandoned(Case):
         deadline = time.monotonic() + RECORD_SECONDS + WAIT_TIMEOUT
         while self.count_objects() > before + 2:
             self.assertLess(time.monotonic(), deadline, "the abandoned put has left objects")
-            slow.send(BODY[sent : sent + 4096])
-            sent += 4096
+            slow.send(BODY[sent : sent + TRICKLE_BYTES])
+            sent += TRICKLE_BYTES
             time.sleep(1)
         slow.send(BODY[sent:])
         self.assertEqual(slow.getresponse().status, 200)
