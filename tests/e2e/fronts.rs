@@ -5,6 +5,7 @@ use std::{
     process::Stdio,
 };
 
+use futures_util::future::join_all;
 use tokio::{
     net::TcpStream,
     process::{Child, Command},
@@ -183,6 +184,31 @@ async fn killed_front_leaves_no_writes_or_connections() {
     until("no write or connection is left", async || {
         (open().await == (0.0, 0.0)).then_some(())
     })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_that_stay_connected_do_not_keep_the_connections_of_their_writes() {
+    const CLIENTS: usize = 32;
+    // Those that the front keeps for its own requests, and its relay links.
+    const OWN_CONNECTIONS: usize = 6;
+    let cluster = Cluster::start(|up| up).await;
+    let front = Front::start(&cluster).await;
+    let value = Value::new(1, MB / 10);
+    let mut clients = join_all([(); CLIENTS].map(|()| front.raw())).await;
+    for _ in 0..4 {
+        join_all(clients.iter_mut().map(|client| client.set("key", &value))).await;
+    }
+    until(
+        "the front closes the connections of the burst",
+        async || {
+            let open = cluster
+                .metrics()
+                .await
+                .total("infinicache_proxy_connections");
+            (open <= (CLIENTS + OWN_CONNECTIONS) as f64).then_some(())
+        },
+    )
     .await;
 }
 

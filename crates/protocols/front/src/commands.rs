@@ -63,7 +63,7 @@ pub(crate) struct Commands<'a, R, W> {
     /// True if the client has authenticated or does not need to.
     is_authenticated: watch::Receiver<bool>,
     uploader: Uploader<'a>,
-    /// Uploaded values, kept alive until the leader has taken them over.
+    /// The uploaded values of the commands that are not in the journal yet.
     sent: SentValues,
     /// Encoded commands that have not been sent yet. `lengths` has the length of each.
     requests: BytesMut,
@@ -123,8 +123,6 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
         mut to: Upstream<'_, P>,
         stop: impl Future,
     ) -> Result<(), SessionError> {
-        // Replayed commands may refer to these values, so keep them until this call returns.
-        let _earlier = mem::take(&mut self.sent);
         let passing = async {
             to.write(&mut resumption.restore).await?;
             to.lost.run_until_cancelled(may_run).await;
@@ -205,6 +203,7 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
     /// Discards the unsent commands and returns their number.
     pub(crate) async fn discard_unsent(&mut self) -> Result<usize, SessionError> {
         self.requests.clear();
+        self.sent = SentValues::default();
         let mut count = mem::take(&mut self.lengths).len();
         while let Some(command) = self.client.ready() {
             count += 1;
@@ -234,7 +233,14 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
             .lock()
             .send(&requests, &self.lengths, now, to.proxy.budget());
         self.lengths.clear();
+        self.journal_values();
         to.write(&mut promise.chain(requests)).await
+    }
+
+    /// Moves the uploaded values to the journal, which must have their commands.
+    fn journal_values(&mut self) {
+        let values = mem::take(&mut self.sent);
+        self.journal.lock().keep_until_answered(values);
     }
 
     /// Returns the request that tells the leader how long the next commands are waited for, if needed.
@@ -352,6 +358,7 @@ impl<'a, R: Input, W: Output> Commands<'a, R, W> {
             .for_each(|value| value.leave(&mut self.sent));
         if is_begun {
             // Part of the command was streamed and it is already in the journal, so send the rest.
+            self.journal_values();
             let mut rest = self.requests.split();
             return to.write(&mut rest).await;
         }

@@ -14,6 +14,7 @@ use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 use infinicache_engine::Budget;
+use infinicache_remote::SentValues;
 use infinicache_resp::{reply::Head, request};
 use infinicache_wire::{
     Version,
@@ -45,6 +46,8 @@ struct Sent {
     since: Version,
     /// True if a lost leader may have run the command.
     is_in_doubt: bool,
+    /// The uploaded values of this command, and of those that were sent with it.
+    values: SentValues,
 }
 
 /// The state needed to resume a session on another leader.
@@ -130,6 +133,14 @@ impl Journal {
         self.push(None, since);
     }
 
+    /// Keeps the writes of `values` open for as long as the last command is recorded. Each may hold a
+    /// connection to the leader that its pool no longer wants.
+    pub(crate) fn keep_until_answered(&mut self, values: SentValues) {
+        if let Some(last) = self.commands.back_mut() {
+            last.values = values;
+        }
+    }
+
     /// Replaces the last command, which was only partly sent, with the reply `error`.
     pub(crate) fn refuse_last(&mut self, error: &str) {
         if let Some(last) = self.commands.back_mut() {
@@ -146,6 +157,7 @@ impl Journal {
             request,
             since,
             is_in_doubt: false,
+            values: SentValues::default(),
         });
     }
 
