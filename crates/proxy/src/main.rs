@@ -16,7 +16,7 @@ struct Arguments {
 
 fn main() -> anyhow::Result<()> {
     let Arguments { options } = config_file::parse().unwrap_or_else(|error| error.exit());
-    let runtime = tokio::runtime::Runtime::new()?;
+    let runtime = infinicache_host::runtime::builder().build()?;
     let ended = runtime.block_on(run(options));
     // A thread may be blocked in the backing store, if that is on a frozen volume.
     runtime.shutdown_timeout(Duration::from_secs(1));

@@ -37,18 +37,16 @@ impl Drop for KillOnDrop {
 mod threads {
     use std::{io, thread};
 
-    use tokio::{runtime::Builder, sync::oneshot};
+    use tokio::sync::oneshot;
 
     use super::IsolatedWork;
+    use crate::runtime;
 
     pub(super) async fn run<T: Send + 'static>(
         name: &'static str,
         work: IsolatedWork<T>,
     ) -> io::Result<T> {
-        let runtime = Builder::new_multi_thread()
-            .enable_all()
-            .thread_name(name)
-            .build()?;
+        let runtime = runtime::builder().thread_name(name).build()?;
         let (done, output) = oneshot::channel();
         let (alive, abandoned) = oneshot::channel::<()>();
         thread::Builder::new().name(name.into()).spawn(move || {

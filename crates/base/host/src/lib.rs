@@ -14,6 +14,7 @@ pub mod failpoint;
 pub mod hash;
 pub mod isolated;
 pub mod random;
+pub mod runtime;
 pub mod runtime_access;
 pub mod shared_task;
 #[cfg(feature = "simulation")]

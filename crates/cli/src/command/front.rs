@@ -16,7 +16,6 @@ use infinicache_proxy::{
 };
 use infinicache_socket::Keepalive;
 use infinicache_wire::LinkEncryption;
-use tokio::runtime::Builder;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
@@ -82,7 +81,7 @@ impl Front {
     pub fn run(mut self) -> Result<()> {
         self.servers.encrypt_links = self.encrypt_links;
         infinicache_allocator::enable_decay();
-        let runtime = Builder::new_multi_thread().enable_all().build()?;
+        let runtime = infinicache_host::runtime::builder().build()?;
         runtime.block_on(async {
             let stop = signals::stop()?;
             let secret = self.secret.load_if_any()?;

@@ -6,7 +6,6 @@ use anyhow::Result;
 use clap::Args;
 use infinicache_daemon::signals;
 use infinicache_proxy::replica::ReplicaOptions;
-use tokio::runtime::Builder;
 
 use crate::{launcher, leash};
 
@@ -21,7 +20,7 @@ impl Proxy {
         leash::die_with_parent()?;
         launcher::set_process_name();
         infinicache_allocator::enable_decay();
-        let runtime = Builder::new_multi_thread().enable_all().build()?;
+        let runtime = infinicache_host::runtime::builder().build()?;
         let tiers = self.options.proxy.tiers.clone();
         let interrupted = tiers.interrupted.clone();
         let ended = runtime.block_on(async {
