@@ -51,7 +51,7 @@ struct HiddenUpload {
     store: Store,
     prefix: Bytes,
     parts: Vec<ListEntry>,
-    /// The record is renewed until this is dropped.
+    /// The record is renewed until this is dropped. It is closed once the record is gone.
     renewals: Option<oneshot::Sender<()>>,
 }
 
@@ -209,8 +209,10 @@ impl HiddenUpload {
         let leader = self.store.leader().clone();
         task::spawn(async move {
             while clock::within(RECORD_RENEWAL, &mut ended).await.is_none() {
-                if let Err(error) = leader.control().expire(&key, RECORD_LIFETIME).await {
-                    debug!(%error, "cannot renew the record of a put");
+                match leader.control().expire(&key, RECORD_LIFETIME).await {
+                    Ok(true) => {}
+                    Ok(false) => return,
+                    Err(error) => debug!(%error, "cannot renew the record of a put"),
                 }
             }
         });
@@ -220,6 +222,10 @@ impl HiddenUpload {
     /// Stores `segments`. Returns the bytes for which the pool had no room, if there are any.
     async fn send(&mut self, mut segments: Segments) -> Result<Option<ByteStream>, Error> {
         while let Some((range, bytes)) = segments.next() {
+            // The put can no longer complete, so the client need not send the rest.
+            if self.renewals.as_ref().is_some_and(|it| it.is_closed()) {
+                return Err(Error::NoWrite);
+            }
             let key = self.key(&format!("{:05}", self.parts.len()));
             let size = range.end - range.start;
             let sent = match self.store.try_upload(&key, Some(size), bytes).await {
