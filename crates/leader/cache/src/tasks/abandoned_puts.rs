@@ -3,22 +3,30 @@
 //! A gateway stores a record before the first segment, and renews it while the put lasts. A put cannot
 //! complete without its record.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use infinicache_engine::Error;
+use infinicache_host::clock;
 use infinicache_objects::{Object, Objects, Role};
 use infinicache_wire::hidden_database::SEGMENTS_RECORD;
 
-/// The most segments to delete in one sweep, which delays the backups meanwhile. The largest put has 640.
+/// The most segments to delete in one sweep. The largest put has 640.
 pub(super) const MAX_SEGMENTS_PER_SWEEP: usize = 256;
+
+/// The time after which a sweep begins no further delete, because the next backups wait for it.
+const TIME_PER_SWEEP: Duration = Duration::from_secs(1);
 
 /// Returns whether `object` is a segment of a put that has no record.
 pub(super) fn is_abandoned(objects: &Objects, object: &Object) -> bool {
     object.role() == Role::Segment && objects.peek(&record_key(object.key())).is_none()
 }
 
-/// Deletes the segments with the stored `keys`, which were found abandoned.
+/// Deletes the segments with the stored `keys`, which were found abandoned. The next sweep finds those for
+/// which there was no time.
 pub(super) async fn delete(objects: &Objects, keys: Vec<Bytes>) -> Result<(), Error> {
-    for key in keys {
+    let deadline = clock::now() + TIME_PER_SWEEP;
+    for key in keys.into_iter().take_while(|_| clock::now() < deadline) {
         // A completion removes the record too, and holds its lock until it has taken over the segments.
         let record = record_key(&key);
         let held = objects.lock(&[key.clone(), record.clone()]).await;
