@@ -190,8 +190,8 @@ async fn killed_front_leaves_no_writes_or_connections() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_that_stay_connected_do_not_keep_the_connections_of_their_writes() {
     const CLIENTS: usize = 32;
-    // Those that the front keeps for its own requests, and its relay links.
-    const OWN_CONNECTIONS: usize = 6;
+    // The most that the front keeps: two for each of three databases, two relay links, and two to follow the leader.
+    const OWN_CONNECTIONS: usize = 10;
     let cluster = Cluster::start(|up| up).await;
     let front = Front::start(&cluster).await;
     let value = Value::new(1, MB / 10);
