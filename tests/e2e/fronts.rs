@@ -3,12 +3,14 @@
 use std::{
     net::{Ipv4Addr, SocketAddr},
     process::Stdio,
+    time::Duration,
 };
 
 use futures_util::future::join_all;
 use tokio::{
     net::TcpStream,
     process::{Child, Command},
+    time,
 };
 
 use crate::{
@@ -210,6 +212,28 @@ async fn clients_that_stay_connected_do_not_keep_the_connections_of_their_writes
         },
     )
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn queued_writes_outlast_the_idle_timeout_of_their_connections() {
+    let cluster = Cluster::start(|up| up).await;
+    let front = Front::start(&cluster).await;
+    let value = Value::new(1, MB / 10);
+    let mut clients = join_all([(); 16].map(|()| front.raw())).await;
+    let queue = async |client: &mut Raw| {
+        assert_eq!(client.ask("MULTI").await, "+OK");
+        client.begin_set("key", value.size).await;
+        client.send_part(&value, 0, value.size).await;
+        client.send(b"\r\n").await;
+        assert_eq!(client.line().await, "+QUEUED");
+    };
+    join_all(clients.iter_mut().map(&queue)).await;
+    // The front's pool gives up all but two connections after 3 to 4 s.
+    time::sleep(Duration::from_secs(5)).await;
+    for client in &mut clients {
+        assert_eq!(client.ask("EXEC").await, "*1");
+        assert_eq!(client.line().await, "+OK");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

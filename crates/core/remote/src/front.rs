@@ -19,7 +19,7 @@ use crate::{
 const SESSION_START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Guards that keep uploaded but uncommitted writes open. The leader aborts the writes of a closed
-/// connection unless it has already taken them over.
+/// connection, even those of commands that are queued for `EXEC`.
 #[derive(Debug, Default)]
 pub struct SentValues(Vec<Owner>);
 
