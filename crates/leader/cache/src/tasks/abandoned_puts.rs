@@ -3,7 +3,7 @@
 //! A gateway stores a record before the first segment, and renews it while the put lasts. A put cannot
 //! complete without its record.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use infinicache_engine::Error;
@@ -14,18 +14,22 @@ use infinicache_wire::hidden_database::SEGMENTS_RECORD;
 /// The most segments to delete in one sweep. The largest put has 640.
 pub(super) const MAX_SEGMENTS_PER_SWEEP: usize = 256;
 
-/// The time after which a sweep begins no further delete, because the next backups wait for it.
-const TIME_PER_SWEEP: Duration = Duration::from_secs(1);
+/// The time for deletes in a sweep that is late already. The next backups wait for them.
+const MIN_TIME_PER_SWEEP: Duration = Duration::from_secs(1);
 
 /// Returns whether `object` is a segment of a put that has no record.
 pub(super) fn is_abandoned(objects: &Objects, object: &Object) -> bool {
     object.role() == Role::Segment && objects.peek(&record_key(object.key())).is_none()
 }
 
-/// Deletes the segments with the stored `keys`, which were found abandoned. The next sweep finds those for
-/// which there was no time.
-pub(super) async fn delete(objects: &Objects, keys: Vec<Bytes>) -> Result<(), Error> {
-    let deadline = clock::now() + TIME_PER_SWEEP;
+/// Deletes the segments with the stored `keys`, which were found abandoned, until the next sweep is due.
+/// That finds the rest again.
+pub(super) async fn delete(
+    objects: &Objects,
+    keys: Vec<Bytes>,
+    next_sweep: Instant,
+) -> Result<(), Error> {
+    let deadline = next_sweep.max(clock::now() + MIN_TIME_PER_SWEEP);
     for key in keys.into_iter().take_while(|_| clock::now() < deadline) {
         // A completion removes the record too, and holds its lock until it has taken over the segments.
         let record = record_key(&key);

@@ -45,7 +45,8 @@ pub(crate) async fn run(cache: Cache, options: Arc<TierOptions>, backups: Option
             if let Some(backups) = &backups {
                 let _ = time::timeout_at(end, backups.begin_all(due.backups)).await;
             }
-            if let Err(error) = abandoned_puts::delete(&cache.objects, due.abandoned).await {
+            let deleting = abandoned_puts::delete(&cache.objects, due.abandoned, end.into_std());
+            if let Err(error) = deleting.await {
                 debug!(%error, "cannot delete the segments of an abandoned put");
             }
         }
