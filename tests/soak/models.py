@@ -108,9 +108,9 @@ class HubSource:
     def remove(self, model: Model) -> None:
         repository = self._hub.repositories.pop(("model", f"soak/{model.name}"))
         # Each download link keeps its file in memory.
-        etags = {file.etag for files in repository.commits.values() for file in files.values()}
-        for signature, (_, etag, *_) in list(self._hub.downloads.links.items()):
-            if etag in etags:
+        hashes = {file.xet_hash for files in repository.commits.values() for file in files.values()}
+        for signature, (_, xet_hash, *_) in list(self._hub.downloads.links.items()):
+            if xet_hash in hashes:
                 self._hub.downloads.links.pop(signature, None)
 
     def read_range(self, model: Model, path: str, byte_range: range) -> bytes | None:
