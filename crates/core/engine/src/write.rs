@@ -60,6 +60,9 @@ const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a write may make no progress, or a chunk may keep failing on successive members.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How often a write that makes progress tells the pool so. The leader aborts one of which it hears nothing for 90 s.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(15);
+
 /// The delay after a replacement also fails. The pool may not have noticed the closed links yet.
 const REPLACEMENT_PAUSE: Duration = Duration::from_millis(5);
 
@@ -129,6 +132,8 @@ pub struct Upload<P: Pool> {
     unsent: Arc<()>,
     /// The number of value bytes for which the pool has reserved capacity.
     reserved: u64,
+    /// When the write was opened, or its reservation was last renewed.
+    renewed: Instant,
     /// The number of upcoming stripes whose memory is already reserved, and that reservation.
     ahead: Option<(usize, Reservation)>,
     /// True if enough chunks may be complete for a newer leader to recover the value.
@@ -148,6 +153,7 @@ impl<P: Pool> Upload<P> {
             steps: std::mem::replace(&mut self.steps, InFlight::with_capacity(0)),
             unsent: self.unsent.clone(),
             reserved: self.reserved,
+            renewed: self.renewed,
             ahead: self.ahead.take(),
             may_be_recovered: self.may_be_recovered,
             // Only the new handle may abort the write.
@@ -269,6 +275,7 @@ impl<P: Pool> Upload<P> {
             steps: InFlight::with_capacity(code.width()),
             unsent: Arc::default(),
             reserved: opened.reserved,
+            renewed: clock::now(),
             ahead: None,
             may_be_recovered: false,
             settled: false,
@@ -322,6 +329,7 @@ impl<P: Pool> Upload<P> {
                     return Err(ended_early(size).into());
                 }
                 let mut piece = memory.split(length).hold(piece);
+                self.renew_if_due().await?;
                 units.extend(lengths.map(|length| piece.split_to(length)));
                 if end == size && self.reserve(end, false).await? {
                     for (index, bytes) in units.iter().enumerate().skip(sent.len()) {
@@ -356,6 +364,7 @@ impl<P: Pool> Upload<P> {
                 self.geometry = Geometry::new(size, self.geometry.code());
             }
             if !value.is_empty() {
+                self.renew_if_due().await?;
                 self.reserve(size, true).await?;
                 let units: Vec<Bytes> = (0..self.geometry.code().data())
                     .map(|index| value.split_to(self.geometry.unit_len(stripe, index)))
@@ -386,6 +395,20 @@ impl<P: Pool> Upload<P> {
             self.reserved = self.while_sending(reserving).await??.max(self.reserved);
         }
         Ok(bytes <= self.reserved)
+    }
+
+    /// Repeats the last reservation. The units may go directly to the nodes, so a slow write would otherwise
+    /// look idle to the leader until it needs more capacity.
+    async fn renew_if_due(&mut self) -> Result<(), Error> {
+        if clock::now() >= self.renewed + RENEWAL_INTERVAL {
+            let (pool, write, bytes) = (self.pool.clone(), self.write, self.reserved);
+            // The commit decides what a failure means. The leader does not know a ticket's write before that.
+            let _ = self
+                .while_sending(pool.reserve_unused(write, bytes))
+                .await?;
+            self.renewed = clock::now();
+        }
+        Ok(())
     }
 
     /// Waits for space in the send window, and then reserves the memory for one stripe.

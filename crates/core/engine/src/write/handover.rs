@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use infinicache_erasure::{Code, Geometry};
+use infinicache_host::clock;
 use infinicache_wire::{MemberId, WriteId};
 
 use super::{Chunk, Upload};
@@ -35,6 +36,7 @@ pub fn take_over<P: Pool>(
         steps: InFlight::with_capacity(0),
         unsent: Arc::default(),
         reserved: size,
+        renewed: clock::now(),
         ahead: None,
         may_be_recovered: false,
         settled: false,

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use infinicache_engine::{Error, Pool, Source, Stream, duplicate, take_over, upload};
 use infinicache_wire::MemberId;
 use proptest::{collection::vec, prelude::*};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::support::{
     Behavior, FakeNode, FakePool, assert_nothing_buffered, commit, get, put, stripe, value,
@@ -166,7 +166,7 @@ async fn commit_is_retried_after_briefly_full_node() {
     let upload = upload.await.unwrap();
     let freed = pool.nodes()[2].clone();
     tokio::spawn(async move {
-        tokio::time::sleep(Duration::from_millis(30)).await;
+        sleep(Duration::from_millis(30)).await;
         freed.set(Behavior::Healthy);
     });
     commit(upload).await.unwrap();
@@ -386,7 +386,7 @@ async fn unit_is_retried_on_briefly_full_node() {
     let node = pool.nodes()[1].clone();
     node.set_after(2, Behavior::Full);
     let relief = tokio::spawn(async move {
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        sleep(Duration::from_millis(100)).await;
         node.set(Behavior::Healthy);
     });
     let value = value(5 * stripe(4));
@@ -580,6 +580,30 @@ async fn evicts_only_for_fully_received_stripes() {
     let value = value(size);
     let found = put(&pool, "key", &value).await.unwrap();
     pool.assert_exact(&found, &value);
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_write_does_not_look_idle_to_the_pool() {
+    /// Yields 1 MiB a minute.
+    struct Slow(Bytes);
+
+    impl Source for Slow {
+        async fn read(&mut self, length: usize) -> io::Result<Bytes> {
+            sleep(Duration::from_mins(1).mul_f64(length as f64 / f64::from(1 << 20))).await;
+            self.0.read(length).await
+        }
+    }
+
+    let pool = FakePool::new("4+2", 0);
+    let value = value(2 * stripe(4) + 9);
+    let mut last = Instant::now();
+    let uploaded = upload(&pool, b"key", Some(value.len() as u64), Slow(value.clone()));
+    commit(uploaded.await.unwrap()).await.unwrap();
+    pool.assert_exact(&pool.found("key").unwrap(), &value);
+    for at in pool.state().reserved_at.iter().chain([&Instant::now()]) {
+        assert!(*at - last < Duration::from_secs(90), "{:?}", *at - last);
+        last = *at;
+    }
 }
 
 /// Generates a permanent node failure.

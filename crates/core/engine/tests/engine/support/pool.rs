@@ -40,6 +40,8 @@ pub struct State {
     pub aborted: Vec<WriteId>,
     pub replaced: Vec<(u8, MemberId)>,
     pub reserved: u64,
+    /// The time of each reservation.
+    pub reserved_at: Vec<tokio::time::Instant>,
     /// If true, there is no free capacity, so every reservation requires eviction.
     pub is_full: bool,
     pub commits: usize,
@@ -289,6 +291,7 @@ impl Pool for FakePool {
     async fn reserve(&self, _write: WriteId, bytes: u64) -> Result<u64, Error> {
         let mut state = self.state();
         state.reserved = state.reserved.max(bytes);
+        state.reserved_at.push(tokio::time::Instant::now());
         Ok(bytes)
     }
 
