@@ -15,7 +15,7 @@ from mirrors.system import LOCAL
 from . import stalls, trends, usage
 from .journal import Journal
 from .keys import LARGEST_VALUE
-from .site import DISK_NODE_BYTES, MEMORY_NODE_BYTES, STORE_BYTES, Process, Site, get_page
+from .site import DISK_NODE_BYTES, MEMORY_NODE_BYTES, PROXIES, STORE_BYTES, Process, Site, get_page
 from .trends import DESCRIPTORS, DISK, MEMORY, THREADS, Resource, Trend
 
 # The backing store outlives all processes, and is judged like one.
@@ -46,6 +46,12 @@ def measure(store: Path, processes: list[Process]) -> dict[Process, dict[Resourc
         if values := found["processes"].get(str(process.pid)):
             usages[process] = {resource: values[name] for name, resource in RESOURCES.items()}
     return usages
+
+
+def sum_of(metrics: str, name: str) -> int:
+    """Returns the sum of a proxy's metric over all its labels, or 0 if the page lacks it."""
+    values = re.findall(rf"^infinicache_proxy_{name}(?:{{.*}})? (\S+)$", metrics, re.MULTILINE)
+    return round(sum(map(float, values)))
 
 
 @dataclasses.dataclass(frozen=True)
@@ -86,7 +92,10 @@ class Monitor:
             rows.append(dataclasses.asdict(process) | {it.name: round(values[it] / it.unit, 1) for it in values})
         # These two repeat the last minutes in each report.
         state = {name: value for name, value in report.items() if name not in ("throughput", "slow_commands")}
-        print(json.dumps({"time": time.time(), "processes": rows, "report": state}), file=self._file)
+        sample = {"time": time.time(), "processes": rows, "report": state}
+        # A hot cache that still fills explains a part of its proxy's memory.
+        sample["hot cache bytes"] = {name: sum_of(self._metrics(name), "hot_cache_bytes") for name in PROXIES}
+        print(json.dumps(sample), file=self._file)
 
     def judge(self) -> dict[tuple[Life, Resource], Trend]:
         return {
@@ -107,10 +116,11 @@ class Monitor:
                 self._journal.excuse(stalls.BACKLOG_ROOM, 2 * self.interval)
 
     def _read_counters(self, leader: str, report: Any) -> None:
-        admin_port = self._site.endpoints[leader].redis_port + 1
-        if page := get_page(f"http://{LOCAL}:{admin_port}/metrics"):
-            counters = {"evicted_objects": report["evicted_objects"]}
-            for name in COUNTERS:
-                values = re.findall(rf"^infinicache_proxy_{name}_total(?:{{.*}})? (\S+)$", page.decode(), re.MULTILINE)
-                counters[name] = round(sum(map(float, values)))
-            self._counters_by_epoch[report["epoch"]] = counters
+        if metrics := self._metrics(leader):
+            counters = {name: sum_of(metrics, f"{name}_total") for name in COUNTERS}
+            self._counters_by_epoch[report["epoch"]] = counters | {"evicted_objects": report["evicted_objects"]}
+
+    def _metrics(self, proxy: str) -> str:
+        """Returns a proxy's page of metrics, which is empty if it does not respond."""
+        admin_port = self._site.endpoints[proxy].redis_port + 1
+        return (get_page(f"http://{LOCAL}:{admin_port}/metrics") or b"").decode()
