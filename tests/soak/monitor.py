@@ -81,7 +81,9 @@ class Monitor:
             return
         leader, report = found
         self._excuse_full_backlog(report)
-        self._read_counters(leader, report)
+        pages = {name: page for name in PROXIES if (page := self._metrics(name))}
+        if leader in pages:
+            self._read_counters(pages[leader], report)
         usages = measure(self._site.store, self._site.processes(leader))
         now = time.monotonic()
         rows = []
@@ -94,7 +96,7 @@ class Monitor:
         state = {name: value for name, value in report.items() if name not in ("throughput", "slow_commands")}
         sample = {"time": time.time(), "processes": rows, "report": state}
         # A hot cache that still fills explains a part of its proxy's memory.
-        sample["hot cache bytes"] = {name: sum_of(self._metrics(name), "hot_cache_bytes") for name in PROXIES}
+        sample["hot cache bytes"] = {name: sum_of(page, "hot_cache_bytes") for name, page in pages.items()}
         print(json.dumps(sample), file=self._file)
 
     def judge(self) -> dict[tuple[Life, Resource], Trend]:
@@ -115,10 +117,9 @@ class Monitor:
             if backlog["objects"] and backlog["bytes"] + LARGEST_VALUE > backlog["limit_bytes"]:
                 self._journal.excuse(stalls.BACKLOG_ROOM, 2 * self.interval)
 
-    def _read_counters(self, leader: str, report: Any) -> None:
-        if metrics := self._metrics(leader):
-            counters = {name: sum_of(metrics, f"{name}_total") for name in COUNTERS}
-            self._counters_by_epoch[report["epoch"]] = counters | {"evicted_objects": report["evicted_objects"]}
+    def _read_counters(self, metrics: str, report: Any) -> None:
+        counters = {name: sum_of(metrics, f"{name}_total") for name in COUNTERS}
+        self._counters_by_epoch[report["epoch"]] = counters | {"evicted_objects": report["evicted_objects"]}
 
     def _metrics(self, proxy: str) -> str:
         """Returns a proxy's page of metrics, which is empty if it does not respond."""
