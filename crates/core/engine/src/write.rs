@@ -19,16 +19,15 @@
 mod commit;
 pub mod duplicate;
 pub mod handover;
+mod progress;
 
 use std::{
-    collections::BTreeMap,
     future::Future,
     hash::Hasher,
     io,
     ops::Range,
-    pin::{Pin, pin},
+    pin::pin,
     sync::Arc,
-    task::{Context, Poll},
     time::{Duration, Instant},
 };
 
@@ -40,6 +39,7 @@ use infinicache_wire::{MAX_PAYLOAD, MemberId, Reply, WriteId, checksum, checksum
 use tokio::time;
 use tracing::debug;
 
+use self::progress::{Chunk, Pending, Step};
 use crate::{
     budget::Reservation,
     error::Error,
@@ -60,8 +60,11 @@ const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a write may make no progress, or a chunk may keep failing on successive members.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How often a write that makes progress tells the pool so. The leader aborts one of which it hears nothing for 90 s.
-const RENEWAL_INTERVAL: Duration = Duration::from_secs(15);
+/// The leader aborts a write of which it hears nothing for this long.
+pub const IDLE_DEADLINE: Duration = Duration::from_secs(90);
+
+/// How often a write that makes progress tells the pool so.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(IDLE_DEADLINE.as_secs() / 6);
 
 /// The delay after a replacement also fails. The pool may not have noticed the closed links yet.
 const REPLACEMENT_PAUSE: Duration = Duration::from_millis(5);
@@ -159,103 +162,6 @@ impl<P: Pool> Upload<P> {
             // Only the new handle may abort the write.
             settled: std::mem::replace(&mut self.settled, true),
         }
-    }
-}
-
-/// The destination and progress of one chunk.
-#[derive(Debug)]
-struct Chunk {
-    member: MemberId,
-    /// The next stripe to send.
-    next: u32,
-    /// The first stripe from which `member` has, or will be sent, every unit.
-    complete_from: u32,
-    /// True if the member failed and has not been replaced yet.
-    down: bool,
-    /// The time of the first failure since a unit was last acknowledged.
-    failing_since: Option<Instant>,
-    /// Units sent but not acknowledged, by stripe.
-    unacknowledged: BTreeMap<u32, Unit>,
-}
-
-impl Chunk {
-    fn new(member: MemberId) -> Self {
-        Self {
-            member,
-            next: 0,
-            complete_from: 0,
-            down: false,
-            failing_since: None,
-            unacknowledged: BTreeMap::new(),
-        }
-    }
-
-    /// Returns whether some of the chunk's units must be rebuilt.
-    fn needs_rebuild(&self) -> bool {
-        self.complete_from > 0
-    }
-
-    /// Returns whether the member still has to acknowledge a unit.
-    fn awaits_ack(&self) -> bool {
-        !self.down && !self.unacknowledged.is_empty()
-    }
-
-    /// Marks the member as failed. The trailing run of unacknowledged units can be resent to a
-    /// replacement, and all earlier units must be rebuilt.
-    fn fail(&mut self) {
-        self.down = true;
-        let mut whole_from = self.next;
-        for stripe in self.unacknowledged.keys().rev() {
-            if stripe + 1 != whole_from {
-                break;
-            }
-            whole_from = *stripe;
-        }
-        self.complete_from = whole_from;
-        self.unacknowledged = self.unacknowledged.split_off(&whole_from);
-    }
-
-    /// Drops the buffered units, so everything sent so far must be rebuilt.
-    fn release_sent(&mut self) {
-        self.complete_from = self.next;
-        self.unacknowledged.clear();
-    }
-}
-
-/// The result of an asynchronous step of a write.
-enum Step {
-    Put {
-        index: usize,
-        stripe: u32,
-        reply: Reply,
-    },
-    Replaced {
-        index: usize,
-        by: Result<MemberId, Error>,
-    },
-}
-
-impl Step {
-    /// Returns the index of the chunk that the step concerns.
-    fn index(&self) -> usize {
-        match self {
-            Self::Put { index, .. } | Self::Replaced { index, .. } => *index,
-        }
-    }
-}
-
-/// A step in progress.
-struct Pending {
-    /// The chunk index, if the step is a unit awaiting its acknowledgement.
-    unit_of: Option<usize>,
-    step: Pin<Box<dyn Future<Output = Step> + Send>>,
-}
-
-impl Future for Pending {
-    type Output = Step;
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Step> {
-        self.step.as_mut().poll(context)
     }
 }
 
@@ -397,11 +303,12 @@ impl<P: Pool> Upload<P> {
         Ok(bytes <= self.reserved)
     }
 
-    /// Repeats the last reservation. The units may go directly to the nodes, so a slow write would otherwise
-    /// look idle to the leader until it needs more capacity.
+    /// Asks for capacity that the write already has. The units may go directly to the nodes, so a slow write would
+    /// otherwise look idle to the leader until it needs more.
     async fn renew_if_due(&mut self) -> Result<(), Error> {
         if clock::now() >= self.renewed + RENEWAL_INTERVAL {
-            let (pool, write, bytes) = (self.pool.clone(), self.write, self.reserved);
+            // After a lost reply, `reserved` may be more than the leader would grant.
+            let (pool, write, bytes) = (self.pool.clone(), self.write, self.reserved.min(1));
             // The commit decides what a failure means. The leader does not know a ticket's write before that.
             let _ = self
                 .while_sending(pool.reserve_unused(write, bytes))

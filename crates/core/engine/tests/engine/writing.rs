@@ -3,7 +3,9 @@
 use std::{io, time::Duration};
 
 use bytes::Bytes;
-use infinicache_engine::{Error, Pool, Source, Stream, duplicate, take_over, upload};
+use infinicache_engine::{
+    Error, Pool, Source, Stream, duplicate, take_over, upload, write::IDLE_DEADLINE,
+};
 use infinicache_wire::MemberId;
 use proptest::{collection::vec, prelude::*};
 use tokio::time::{Instant, sleep, timeout};
@@ -601,7 +603,7 @@ async fn slow_write_does_not_look_idle_to_the_pool() {
     commit(uploaded.await.unwrap()).await.unwrap();
     pool.assert_exact(&pool.found("key").unwrap(), &value);
     for at in pool.state().reserved_at.iter().chain([&Instant::now()]) {
-        assert!(*at - last < Duration::from_secs(90), "{:?}", *at - last);
+        assert!(*at - last < IDLE_DEADLINE, "{:?}", *at - last);
         last = *at;
     }
 }

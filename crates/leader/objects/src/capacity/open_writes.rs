@@ -8,10 +8,11 @@ use std::{
         Arc,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use bytes::Bytes;
+use infinicache_engine::write::IDLE_DEADLINE;
 use infinicache_erasure::{Code, Geometry};
 use infinicache_host::{
     clock,
@@ -35,9 +36,6 @@ use crate::{
     metadata::{quotas::Incoming, uploads::UnfinishedUpload},
     object::{Content, Extent, Object, labels::label_length},
 };
-
-/// A write that is idle for this long is aborted.
-pub(crate) const IDLE_DEADLINE: Duration = Duration::from_secs(90);
 
 /// The amount of a value to reserve space for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
