@@ -79,7 +79,7 @@ impl RecentReads {
         Some(entry.hint.clone())
     }
 
-    pub(crate) fn insert(&self, key: &Bytes, hint: Hint) {
+    pub(crate) fn insert(&self, key: &[u8], hint: Hint) {
         let now = clock::now();
         let mut entries = self.0.lock();
         if entries
@@ -94,7 +94,8 @@ impl RecentReads {
             hint,
             last_read: now,
         };
-        if let Some(old) = entries.hints.insert(key.clone(), entry) {
+        // The key may be a slice of a connection's buffer, which the entry must not keep.
+        if let Some(old) = entries.hints.insert(Bytes::copy_from_slice(key), entry) {
             entries.bytes -= size(key, &old.hint);
         }
         // Evicting a random quarter needs no order among the entries.
@@ -130,9 +131,9 @@ mod tests {
     #[test]
     fn memory_is_bounded() {
         let recent = RecentReads::default();
-        let long = Bytes::from(vec![0; 1 << 20]);
+        let long = vec![0; 1 << 20];
         for length in (1..=40).map(|shorter| long.len() - shorter) {
-            recent.insert(&long.slice(..length), Hint::Small);
+            recent.insert(&long[..length], Hint::Small);
             let entries = recent.0.lock();
             let sizes = entries
                 .hints
@@ -146,13 +147,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn entries_that_are_not_read_expire() {
         let recent = RecentReads::default();
-        recent.insert(&"once".into(), Hint::Small);
-        recent.insert(&"often".into(), Hint::Small);
+        recent.insert(b"once", Hint::Small);
+        recent.insert(b"often", Hint::Small);
         for _ in 0..2 {
             tokio::time::advance(MAX_IDLE / 2).await;
             assert!(recent.get(b"often").is_some());
         }
-        recent.insert(&"new".into(), Hint::Small);
+        recent.insert(b"new", Hint::Small);
         assert!(recent.get(b"once").is_none());
         assert!(recent.get(b"often").is_some());
     }
