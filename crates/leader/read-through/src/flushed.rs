@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use bytes::Bytes;
 use infinicache_objects::{OriginRecord, WritePath};
 use infinicache_origin::is_placeholder_etag;
 use parking_lot::Mutex;
+use twox_hash::XxHash3_64;
 
 use crate::origin_source::validator;
 
@@ -19,12 +19,13 @@ pub(crate) struct FlushedObjects {
     known: Mutex<Known>,
 }
 
+/// Keys and ETags are hashed, because they would take most of the memory. A wrong answer needs both hashes to collide.
 #[derive(Default)]
 struct Known {
-    /// Each with the origin's ETag, without quotes.
-    by_key: BTreeMap<Bytes, (String, WritePath)>,
+    /// Each with the origin's ETag.
+    by_key: BTreeMap<u64, (u64, WritePath)>,
     /// Oldest first.
-    keys: VecDeque<Bytes>,
+    keys: VecDeque<u64>,
 }
 
 impl FlushedObjects {
@@ -34,14 +35,11 @@ impl FlushedObjects {
         else {
             return;
         };
-        let key = &origin.key;
+        let key = XxHash3_64::oneshot(&origin.key);
         let mut known = self.known.lock();
-        let version = (
-            origin_etag.trim_matches('"').to_owned(),
-            written.path.clone(),
-        );
-        if known.by_key.insert(key.clone(), version).is_none() {
-            known.keys.push_back(key.clone());
+        let version = (etag_hash(origin_etag), written.path.clone());
+        if known.by_key.insert(key, version).is_none() {
+            known.keys.push_back(key);
         }
         if known.keys.len() > CAPACITY
             && let Some(oldest) = known.keys.pop_front()
@@ -53,7 +51,12 @@ impl FlushedObjects {
     /// Returns how the version of a stored key that has `origin_etag` was written, if that is known.
     pub(crate) fn path(&self, key: &[u8], origin_etag: &str) -> Option<WritePath> {
         let known = self.known.lock();
-        let (etag, path) = known.by_key.get(key)?;
-        (etag == origin_etag.trim_matches('"') && !is_placeholder_etag(etag)).then(|| path.clone())
+        let (etag, path) = known.by_key.get(&XxHash3_64::oneshot(key))?;
+        let is_placeholder = is_placeholder_etag(origin_etag.trim_matches('"'));
+        (*etag == etag_hash(origin_etag) && !is_placeholder).then(|| path.clone())
     }
+}
+
+fn etag_hash(etag: &str) -> u64 {
+    XxHash3_64::oneshot(etag.trim_matches('"').as_bytes())
 }
