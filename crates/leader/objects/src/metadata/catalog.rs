@@ -150,7 +150,9 @@ impl Catalog {
 
     /// Returns whether `object` has bytes that the backing store can keep: it is a value or a page.
     pub fn may_back_up(&self, object: &Object) -> bool {
-        object.is_page() || object.is_from_client() && !self.is_flushed(object)
+        // A backup would make the renewals of this record, and so its put, depend on the store.
+        let is_value = object.is_from_client() && !object.is_record_of_segments();
+        object.is_page() || is_value && !self.is_flushed(object)
     }
 
     /// Returns whether `object` was flushed and is waiting to be deleted.

@@ -11,7 +11,7 @@ use infinicache_keys::{
     page_key::{self, PageOwner},
     role::Role,
 };
-use infinicache_wire::Version;
+use infinicache_wire::{Version, hidden_database::SEGMENTS_RECORD};
 
 use super::{Content, Extent, ExtentList, Object, OriginRecord, Owner, Slice};
 use crate::loss::whole_value_size;
@@ -185,6 +185,11 @@ impl Object {
     /// Returns whether a client has written this value, as opposed to the cache itself or an origin.
     pub(crate) fn is_from_client(&self) -> bool {
         !self.is_internal() && self.origin_record().is_none()
+    }
+
+    /// Returns whether this is the empty value which shows that a large put is in progress.
+    pub(crate) fn is_record_of_segments(&self) -> bool {
+        self.role == Role::Segment && self.key().ends_with(SEGMENTS_RECORD.as_bytes())
     }
 
     /// Returns its place in the eviction order. An extent is used whenever one of its values is.
