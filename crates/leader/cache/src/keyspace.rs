@@ -456,6 +456,11 @@ impl Keyspace {
         self.objects.delete(&key).await
     }
 
+    /// Waits until no replaced or deleted value of `key` can be recovered.
+    pub async fn until_cleared(&self, key: &[u8]) -> Result<(), Error> {
+        self.objects.until_cleared(&self.keys.encode(key)).await
+    }
+
     /// Asks the origin of `key` whether the cached version is current, and expires it if not. Also
     /// forgets a remembered miss.
     pub async fn revalidate(&self, key: &Bytes) -> Result<(), PageError> {

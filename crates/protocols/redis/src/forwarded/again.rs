@@ -281,7 +281,8 @@ async fn compare(keyspace: &Keyspace, spec: &Spec, command: &Command, since: Ver
     };
     if let Some(reference) = &command.reference {
         let is_same_write = command.count == 3 && keyspace.matches_reference(&found, reference);
-        return if is_same_write {
+        // The previous leader may not have deleted the value that this write replaced.
+        return if is_same_write && keyspace.until_cleared(&command.args[1]).await.is_ok() {
             Repeat::Done
         } else {
             Repeat::InDoubt
