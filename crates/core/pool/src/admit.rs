@@ -101,7 +101,7 @@ impl Admission {
             same.is_none()
                 && member.node == index
                 && member.is_draining()
-                && !member.memory.is_empty()
+                && member.may_have_chunks(self.prepare.is_recovering())
         });
         // A member of an unlisted node may reconnect to be evacuated. New instances may not join.
         if same.is_none() && predecessor.is_none() && !state.listed {
@@ -313,7 +313,7 @@ impl Admission {
             info!(node = %node.name, member = %member.id, "node disconnected");
             let lifecycle = &mut node.state().lifecycle;
             // It repeats its goodbye when it reconnects. Until then, another leader could use its chunks.
-            if member.drain_interrupted_at().is_some() {
+            if self.may_reconnect(member) {
                 member.set_left(false);
             }
             action = if member.has_left() {
@@ -335,10 +335,15 @@ impl Admission {
     /// itself, `Predecessors` gives it up later.
     fn lose_replaced(&self, id: MemberId) {
         let member = self.members.get(id);
-        let may_reconnect = member.is_some_and(|member| member.drain_interrupted_at().is_some());
+        let may_reconnect = member.is_some_and(|member| self.may_reconnect(&member));
         if !may_reconnect || fail_point("predecessors_may_reconnect") {
             self.actions.departures.lose(id);
         }
+    }
+
+    fn may_reconnect(&self, member: &Member) -> bool {
+        let is_recovering = self.prepare.is_recovering();
+        member.drain_interrupted_at(is_recovering).is_some()
     }
 
     /// Handles a member's goodbye message.

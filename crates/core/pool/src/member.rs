@@ -13,7 +13,7 @@ use std::{
 };
 
 use infinicache_engine::MuxLink;
-use infinicache_host::{clock, hash::IdState};
+use infinicache_host::{clock, fail_point, hash::IdState};
 use infinicache_platform::Site;
 use infinicache_wire::{
     ChunkId, InstanceId, MemberId, NodeClass, Request, Version, frame::NO_REPLY_ID,
@@ -198,12 +198,17 @@ impl Member {
         ended
     }
 
-    /// Returns when its link broke, if it has no new one, is draining and still has chunks.
+    /// Returns when its link broke, if it has no new one, is draining and [may have chunks](Self::may_have_chunks).
     ///
     /// A node that exits closes its link. So this one is probably still running, and about to reconnect.
-    pub(crate) fn drain_interrupted_at(&self) -> Option<Instant> {
+    pub(crate) fn drain_interrupted_at(&self, is_recovering: bool) -> Option<Instant> {
         let broke_at = self.link.lock().broke_at;
-        broke_at.filter(|_| self.is_draining() && !self.memory.is_empty())
+        broke_at.filter(|_| self.is_draining() && self.may_have_chunks(is_recovering))
+    }
+
+    /// Returns whether it has chunks, or a recovery has yet to count them.
+    pub(crate) fn may_have_chunks(&self, is_recovering: bool) -> bool {
+        !self.memory.is_empty() || is_recovering && !fail_point("recovery_keeps_draining_members")
     }
 
     /// Closes the link.

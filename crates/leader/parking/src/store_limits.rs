@@ -275,7 +275,7 @@ fn remove_from_store(cache: &Parking, object: &Arc<Object>) -> bool {
 ///
 /// A value on nodes loses its backup. For a parked value, other values are withdrawn to free space
 /// for a new reserve. If the log stays blocked, the parked value is evicted, because the store must
-/// not keep its old expiry.
+/// not keep its old expiry. One that is never evicted stays, and its key waits for space.
 pub(crate) async fn unblock_log(cache: Parking, log: Arc<Log>) {
     let mut has_freed_at = None;
     loop {
@@ -295,9 +295,14 @@ pub(crate) async fn unblock_log(cache: Parking, log: Arc<Log>) {
             let freeing = task::spawn_blocking(move || free_reserve(&all, &log));
             withdrawn += freeing.await.unwrap_or(0);
         } else {
+            let records = &cache.shared.backup_records;
             withdrawn += parked
                 .iter()
-                .filter(|it| cache.shared.backup_records.withdraw_backup(it))
+                .filter(|it| {
+                    !records.loss_without_backup(it).is_irreplaceable()
+                        || fail_point("expiry_costs_no_kept_value")
+                })
+                .filter(|it| records.withdraw_backup(it))
                 .count();
         }
         if withdrawn > 0 {

@@ -25,6 +25,9 @@ pub(crate) const BUCKET: &str = "bucket";
 /// A second bucket, for values without an origin.
 pub(crate) const PLAIN_BUCKET: &str = "values";
 
+/// A bucket with `evict=never`, whose values are parked at once.
+pub(crate) const KEPT_BUCKET: &str = "kept";
+
 /// Returns the name of the key with this index.
 pub(crate) fn name(key: u8) -> String {
     format!("k{key}")

@@ -29,7 +29,7 @@ use tracing::info;
 
 use crate::{
     draw::chance,
-    history::{BUCKET, PLAIN_BUCKET, now},
+    history::{BUCKET, KEPT_BUCKET, PLAIN_BUCKET, now},
     scenario::{Directed, Faults},
     successor,
     swarm::Theme,
@@ -365,6 +365,11 @@ fn gateway_flags(world: &World) -> Vec<String> {
     };
     if world.directed == Some(Directed::SmallValues) {
         flags.push(format!("--bucket={PLAIN_BUCKET}"));
+    }
+    if world.directed == Some(Directed::CrowdedStore) {
+        flags.push(format!(
+            "--bucket={KEPT_BUCKET},quota=64KiB,evict=never,park-after=0s"
+        ));
     }
     flags.push(format!("--s3-port={S3}"));
     flags

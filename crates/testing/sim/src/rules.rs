@@ -28,6 +28,11 @@ pub const RULES: &[Rule] = &[
         "a forwarded command begins a change only while its front has promised to wait for it",
     ),
     rule(
+        "absent_key_is_cleared",
+        Directed::RetriedDelete,
+        "a conditional delete of an absent key is acknowledged only once no removed value can be recovered",
+    ),
+    rule(
         "absent_members_are_doubtful",
         Directed::LostHost,
         "writes do not wait for the nodes that a new leader has recovered without",
@@ -231,6 +236,11 @@ pub const RULES: &[Rule] = &[
         "expiry_acknowledged",
         Directed::Changes,
         "an expiry change waits until too few chunks have the old expiry to recover it",
+    ),
+    rule(
+        "expiry_costs_no_kept_value",
+        Directed::CrowdedStore,
+        "a parked value that is never evicted stays, although the full store cannot log its new expiry",
     ),
     rule(
         "expiry_logged",
@@ -676,6 +686,11 @@ pub const RULES: &[Rule] = &[
         "record_out_of_use",
         Directed::UnheardSuccessor,
         "without members, a proxy takes over only after the lease recorded in the witness expires",
+    ),
+    rule(
+        "recovery_keeps_draining_members",
+        Directed::BrokenDrainInRecovery,
+        "a draining member whose link breaks may reconnect, although the catalog does not have its chunks yet",
     ),
     rule(
         "recovery_keeps_silent_members",

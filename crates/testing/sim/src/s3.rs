@@ -26,6 +26,7 @@ pub(crate) use self::{
 use crate::{
     draw::chance,
     history::{BUCKET, Completion, Invocation, name},
+    scenario::Directed,
     world::World,
 };
 
@@ -88,6 +89,19 @@ pub(crate) async fn run(
 }
 
 async fn delete(world: &World, gateway: SocketAddr, key: u8) -> Result<Completion, String> {
+    // No object has this ETag, so only the delete of an absent key succeeds.
+    if world
+        .directed
+        .is_none_or(|it| it == Directed::RetriedDelete)
+        && chance(25)
+    {
+        let request = Request::new("DELETE", &name(key)).header("if-match", "\"0\"");
+        match request.send(gateway).await {
+            Ok(_) => return Ok(Completion::Deleted),
+            Err(failure) if failure.is(&["PreconditionFailed"]) => {}
+            Err(failure) => return failure.of_change(),
+        }
+    }
     let request = if chance(70) {
         Request::new("DELETE", &name(key))
     } else {

@@ -294,6 +294,8 @@ pub enum Directed {
     Moved,
     /// The links of all holders of a value break while they hand it over.
     BrokenDrain,
+    /// The same happens while a new leader fills its catalog.
+    BrokenDrainInRecovery,
     /// All holders of a value are unresponsive while a new leader fills its catalog.
     SilentInRecovery,
     /// A new leader finds both chunks of a value on one node.
@@ -478,6 +480,8 @@ pub enum Directed {
     /// The leader is killed during an S3 delete, and the key is created again before the gateway
     /// notices.
     InterruptedDelete,
+    /// A client repeats a delete that has failed, with or without a condition.
+    RetriedDelete,
     /// The leader and a node are killed between the steps of a multipart upload.
     Multipart,
     /// The leader is killed during a completion, before it has deleted the upload.
@@ -523,6 +527,7 @@ impl Directed {
         Self::ExpiryInRepair,
         Self::Moved,
         Self::BrokenDrain,
+        Self::BrokenDrainInRecovery,
         Self::SilentInRecovery,
         Self::StrayChunk,
         Self::LostFree,
@@ -614,6 +619,7 @@ impl Directed {
         Self::FullStore,
         Self::ConditionalWrites,
         Self::InterruptedDelete,
+        Self::RetriedDelete,
         Self::Multipart,
         Self::EndedUpload,
         Self::NarrowUpload,
@@ -672,6 +678,7 @@ impl Directed {
                 | Self::DeadHost
                 | Self::NoQuorum
                 | Self::InterruptedDelete
+                | Self::RetriedDelete
                 | Self::Multipart
                 | Self::EndedUpload
                 | Self::LostExtent
@@ -793,6 +800,7 @@ impl Directed {
             | Self::SmallValues
             | Self::RandomSettings
             | Self::BrokenDrain
+            | Self::BrokenDrainInRecovery
             | Self::SilentInRecovery
             | Self::LostFree
             | Self::SilentTarget

@@ -38,14 +38,19 @@ impl Predecessors {
     /// Pings replaced members and releases the empty ones. Call this periodically. Time before
     /// `since` does not count toward their timeouts.
     pub(crate) fn check(&self, since: Instant) {
-        // During recovery it is not known yet which chunks they hold.
-        if self.prepare.is_recovering() {
-            return;
-        }
+        let is_recovering = self.prepare.is_recovering();
         let mut empty = Vec::new();
         for member in self.members.all() {
             let node = self.nodes.at(member.node);
             if node.state().lifecycle.current_if(member.id).is_some() {
+                continue;
+            }
+            // It is not known yet which chunks it holds. But the recovery may need it to count as gone.
+            if is_recovering {
+                let is_interrupted = member.drain_interrupted_at(true).is_some();
+                if is_interrupted && !self.may_reconnect(&member, since) {
+                    self.departures.lose(member.id);
+                }
                 continue;
             }
             // Its link has broken, or a recovery has dropped it.
@@ -80,6 +85,7 @@ impl Predecessors {
     /// Returns whether to wait for a member without a link. Meanwhile it counts against every quorum.
     fn may_reconnect(&self, member: &Member, since: Instant) -> bool {
         let is_recent = |at: Instant| clock::now() < at.max(since) + self.timing.lost_after;
-        member.drain_interrupted_at().is_some_and(is_recent) && !self.platform.is_pod_gone(member)
+        let interrupted_at = member.drain_interrupted_at(self.prepare.is_recovering());
+        interrupted_at.is_some_and(is_recent) && !self.platform.is_pod_gone(member)
     }
 }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use infinicache_engine::{Error, Pool, WriteOptions};
+use infinicache_host::fail_point;
 use infinicache_objects::{Database, ReserveMode, Role};
 use infinicache_wire::{
     Attributes, MemberId, Version, WriteId,
@@ -141,11 +142,13 @@ impl Keyspace {
         Ok(self.objects.commit(write, size, options).await?.into())
     }
 
-    /// Deletes `key` if it has `version`, and returns whether it did.
+    /// Deletes `key` if it has `version`, and returns whether it did. An absent key is deleted too, so that no removed
+    /// value of it can return.
     pub async fn delete_version(&self, key: &Bytes, version: Version) -> Result<bool, Error> {
         let held = self.hold(std::slice::from_ref(key)).await;
         let stored = self.keys.encode(key);
-        if self.objects.peek(&stored).map(|it| it.value_version()) == Some(version) {
+        let current = self.objects.peek(&stored).map(|it| it.value_version());
+        if current == Some(version) || current.is_none() && !fail_point("absent_key_is_cleared") {
             return held.delete(key).await;
         }
         self.objects.until_logged(&stored).await?;

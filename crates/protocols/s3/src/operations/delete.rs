@@ -3,6 +3,7 @@
 use futures_util::{FutureExt, StreamExt, stream};
 use http::StatusCode;
 use infinicache_http::{ByteStream, Response, etag_matches};
+use infinicache_wire::Version;
 
 use crate::{
     call::Call,
@@ -42,6 +43,13 @@ async fn delete(call: &Call, key: &str, if_match: Option<&str>) -> Result<()> {
         (_, Some(wanted)) => wanted,
     };
     let Some(object) = call.services.find(&call.bucket, key, 0..0).await? else {
+        // An earlier attempt may have removed the object only from the catalog. No object has this version.
+        if matches!(destination, Destination::Cache) {
+            let leader = store.leader();
+            leader
+                .delete_version(&stored_key, Version::default())
+                .await?;
+        }
         return Ok(());
     };
     let version = object.version();

@@ -2,6 +2,7 @@
 //!
 //! The store could hold all values. So each must get a backup and keep it, however many pages are read meanwhile.
 //! Finally, a proxy may have to free space before it can open the store. That must not cost the list of pins.
+//! Or the expiry of a value changes while the store is full, which must not cost a value that is never evicted.
 
 use std::{slice, sync::Arc};
 
@@ -16,7 +17,7 @@ use super::{
 };
 use crate::{
     draw::{chance, one_of},
-    history::BUCKET,
+    history::{BUCKET, KEPT_BUCKET},
     platform,
     swarm::{Size, StoreUse, Swarm},
     values::{bytes_of, stamped, value_id},
@@ -73,8 +74,10 @@ pub(super) async fn run(world: Arc<World>) -> Outcome {
             return Err(format!("{key} is gone, although the store has room for it"));
         }
     }
-    if chance(70) {
+    if chance(60) {
         restart_on_full_store(&world, &run).await?;
+    } else {
+        change_expiry_on_full_store(&world).await?;
     }
     send(&world, &[b"FLUSHALL"]).await?;
     Ok(())
@@ -111,6 +114,30 @@ async fn restart_on_full_store(world: &Arc<World>, run: &Run) -> Outcome {
     set_pins(world, &[]).await?;
     // A fetch for the pin would store its pages after the flush.
     pause(3_000, 3_001).await;
+    Ok(())
+}
+
+/// Changes the expiry of a parked value that is never evicted, while other writers take all space that is freed.
+async fn change_expiry_on_full_store(world: &World) -> Outcome {
+    let store = world.bucket.as_ref().ok_or("no store")?;
+    let (key, value) = (
+        format!("{KEPT_BUCKET}/value"),
+        bytes_of(value_id(99, Size::Small)),
+    );
+    send(world, &[b"DEL", b"value-0"]).await?;
+    send(world, &[b"SET", key.as_bytes(), &value]).await?;
+    pause(15_000, 15_001).await;
+
+    store.state().fill(-100);
+    let enlarge = async {
+        pause(2_000, 20_000).await;
+        store.state().enlarge();
+    };
+    let expire: [&[u8]; 3] = [b"EXPIRE", key.as_bytes(), b"3600"];
+    tokio::join!(biased; send(world, &expire), enlarge).0?;
+    if send(world, &[b"GET", key.as_bytes()]).await? != BytesFrame::BulkString(value.into()) {
+        return Err(format!("{key} is gone, although it is never evicted"));
+    }
     Ok(())
 }
 

@@ -8,7 +8,7 @@ use infinicache_wire::{Reply, Request};
 
 use super::stage::{
     DELETE, GET, ask, begin, fail_over, holders, instances, part, pause, reached, rejoin, set,
-    until_healthy,
+    start_after, until_healthy,
 };
 use crate::{
     clients::spawn_command,
@@ -16,7 +16,7 @@ use crate::{
     history::Invocation,
     platform::{kill_node, start_node},
     successor::inventory_of,
-    world::{Instance, World},
+    world::{Instance, Run, World},
 };
 
 /// A value is deleted while one of its chunks is rebuilt.
@@ -90,6 +90,37 @@ pub(super) async fn broken_drain(world: &Arc<World>) {
         }
     }
     pause(300, 1_000).await;
+    break_links(&run, &leaving).await;
+    pause(100, 1_000).await;
+    drop(before);
+    until_healthy(world).await;
+    ask(world, &run, GET).await;
+}
+
+/// Like [`broken_drain`], while a new leader fills its catalog.
+pub(super) async fn broken_drain_in_recovery(world: &Arc<World>) {
+    let run = begin(world).await;
+    ask(world, &run, set(0)).await;
+    let next = start_after(world, &run);
+    let before = Barrier::new(&next.process, "adopt");
+    reached(&before).await;
+    let leaving = holders(world, 0);
+    leaving.iter().for_each(|node| node.term.cancel());
+    if chance(50) {
+        for node in &leaving {
+            start_node(world, node.name);
+        }
+    }
+    pause(300, 1_000).await;
+    break_links(&next, &leaving).await;
+    pause(0, 1_000).await;
+    drop(before);
+    until_healthy(world).await;
+    ask(world, &next, GET).await;
+}
+
+/// Resets the connections of the `leaving` nodes, and keeps them from `run` for a while.
+async fn break_links(run: &Run, leaving: &[Instance]) {
     for (id, ends) in network::connections() {
         let has_end = |node: &Instance| ends.iter().any(|end| end.ip() == node.process.address());
         if leaving.iter().any(has_end) {
@@ -97,13 +128,9 @@ pub(super) async fn broken_drain(world: &Arc<World>) {
         }
     }
     // Wakes now reach the successors, which may join before the old instances have reconnected.
-    leaving.iter().for_each(|node| part(&run, node));
+    leaving.iter().for_each(|node| part(run, node));
     pause(0, 2_000).await;
-    leaving.iter().for_each(|node| rejoin(&run, node));
-    pause(100, 1_000).await;
-    drop(before);
-    until_healthy(world).await;
-    ask(world, &run, GET).await;
+    leaving.iter().for_each(|node| rejoin(run, node));
 }
 
 /// A node has a stray copy of a value's other chunk, as after a substitute that was not freed yet. That chunk's holder then

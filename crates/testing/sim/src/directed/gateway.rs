@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use infinicache_host::simulation::range;
+use infinicache_host::simulation::{Barrier, range};
 use infinicache_remote::SuppliedObject;
 
 use super::{
     replicas::begin_with_members,
-    stage::{DELETE, GET, ask, begin, holders, instances, pause, set, until_healthy, until_open},
+    stage::{
+        DELETE, GET, ask, begin, holders, instances, part, pause, set, until_healthy, until_open,
+    },
 };
 use crate::{
     clients::{reader, spawn_s3_command},
@@ -98,6 +100,19 @@ pub(super) async fn interrupted_delete(world: &Arc<World>) {
     follower.process.thaw();
     let _ = deleting.await;
     ask(world, &next, GET).await;
+}
+
+/// A client repeats a delete, while a holder is partitioned and the view without it cannot be stored.
+pub(super) async fn retried_delete(world: &Arc<World>) {
+    let run = begin(world).await;
+    ask_s3(world, &run, CREATE).await;
+    let _unstored = Barrier::new(&run.process, "store_view");
+    if let Some(silent) = holders(world, 0).first() {
+        part(&run, silent);
+    }
+    for _ in 0..4 {
+        ask_s3(world, &run, DELETE).await;
+    }
 }
 
 /// Sometimes kills the leader or a node, and waits until the pool has recovered.

@@ -68,7 +68,9 @@ pub(crate) async fn delete_if_equal(keyspace: &Keyspace, args: &[Bytes]) -> Answ
         with: Operand::Value(args[2].clone()),
     };
     let value = keyspace.find(key).await?;
-    let is_deleted = comparison.holds(&keyspace, value).await? && keyspace.delete(key).await?;
+    // An absent key is deleted too, as in `delete`.
+    let deletes = value.is_none() || comparison.holds(&keyspace, value).await?;
+    let is_deleted = deletes && keyspace.delete(key).await?;
     Ok(BytesFrame::Integer(is_deleted.into()))
 }
 

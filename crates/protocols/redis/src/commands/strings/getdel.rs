@@ -23,6 +23,8 @@ pub(crate) async fn get_and_delete(
     let key = key(&args[1])?;
     let held = keyspace.hold(std::slice::from_ref(key)).await;
     let Some(value) = held.find(key).await? else {
+        // Like `DEL`, this must keep an expired or deleted value from returning after a failover.
+        held.delete(key).await?;
         return Ok(Outcome::absent(BytesFrame::Null));
     };
     let outcome = Outcome::found(keyspace, value).await?;
