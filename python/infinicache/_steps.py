@@ -106,8 +106,9 @@ class Steps:
                 return step
             if not problem and self._is_plain_copy(step):
                 problem = (
-                    f"step {step} has no {self.layout.commit_file}, which a download leaves out: copy the run from "
-                    "bucket to bucket, or resume from a local copy of the step with a new path"
+                    f"step {step} has no {self.layout.commit_file}, which a download leaves out, and which a model's "
+                    "save to the step can delete while the origin is down: copy a run from bucket to bucket, or resume "
+                    "from a local copy of the step with a new path"
                 )
             if self._has(step, f"__0{METADATA}"):
                 raise OSError(f"step {step} was saved without collectives, so nothing shows that all ranks finished")

@@ -624,7 +624,7 @@ class Overwrites:
         with pytest.MonkeyPatch.context() as patch, pytest.warns(UserWarning, match="may remain"):
             patch.setattr("infinicache._background.Lookup.result", fail)
             self.save_pretrained(Family(), client)
-        # It cannot have amended the manifest.
+        # It has deleted the manifest, which it could not amend.
         self.is_checkpoint = False
 
     def save_step(self, _: Family, client: Client) -> None:
@@ -638,7 +638,6 @@ class Overwrites:
     def kill(self, saver: Callable[[Family, Client], None], variant: str | None) -> str | None:
         """Interrupts a save at a random request. Returns the variant that it was writing."""
         variant = variant if saver == self.save_pretrained else None
-        has_manifest = _folder.MANIFEST in self.site.names(self.path)
         self.version += 1
         print("killing", saver.__name__, variant, self.version)
         try:
@@ -655,8 +654,7 @@ class Overwrites:
             except OSError as error:
                 assert re.search("another save|interrupted|no such directory", str(error)), error
                 continue
-            # The reference names this limit: beside a manifest, only marks show that a save was interrupted.
-            if found.get("config.json") == self.data() and not (has_manifest and self.path.startswith("disk")):
+            if found.get("config.json") == self.data():
                 assert self.load(found, variant) in (None, [self.version] * len(TENSORS)), "a mixture of two saves"
         return variant
 

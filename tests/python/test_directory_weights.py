@@ -15,7 +15,8 @@ from layouts import SHARD_NAMES, Family
 from samples import contents
 from stepping import KILL
 
-from infinicache import fetch_directory
+from infinicache import _folder, fetch_directory
+from infinicache._group import Group
 from infinicache.safetensors import save
 
 INDEX = "model.safetensors.index.json"
@@ -177,6 +178,8 @@ def test_put_fails_if_it_cannot_update_a_manifest(site: Site, source: str, tmp_p
         ("model-00001-of-00002.safetensors", Family(extension="bin").files(2), []),
         ("model.safetensors", {"adapter_model.safetensors": b"", "adapter_config.json": b""}, []),
         ("adapter_model.bin", MODEL.files(2) | {"adapter_config.json": b""}, []),
+        # `Trainer` prefers any single file to an index.
+        ("pytorch_model.bin", MODEL.files(2, 2) | {"trainer_state.json": b"{}"}, []),
     ],
     ids=[
         "skipped file",
@@ -186,6 +189,7 @@ def test_put_fails_if_it_cannot_update_a_manifest(site: Site, source: str, tmp_p
         "evicted index of another format",
         "model",
         "adapter",
+        "step",
     ],
 )
 def test_put_names_the_weights_that_stay_in_its_way(
@@ -200,6 +204,35 @@ def test_put_names_a_configuration_that_leads_to_other_weights(site: Site, sourc
     site.store(source, {"config.json": b'{"transformers_weights": "tuned.safetensors"}', "tuned.safetensors": b""})
     assert 'instead of the uploaded weights: "config.json"' in put(site, source, tmp_path, MODEL.files(2))
     assert not put(site, source, tmp_path, {"config.json": b"{}"}, "--quiet")
+
+
+@pytest.mark.parametrize("allowed", range(1, 5))
+def test_killed_save_over_a_manifest_is_noticed_without_marks(
+    site: Site, path: str, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory, allowed: int
+) -> None:
+    source = path.replace("scratch", "disk")
+    write(tmp_path, old := CONFIG | MODEL.files(1))
+    _folder.upload(site.client, tmp_path, source, Group(None))
+    with pytest.raises(Killed):
+        client = Mortal(allowed, site.mirror.cache.url)
+        save(source, {"weight": torch.zeros(1)}, files={"config.json": b"2"}, client=client)
+
+    for from_fallback in False, True:
+        try:
+            found = site.fetch(source, from_fallback=from_fallback)
+        except FileNotFoundError as error:
+            # The shard alone overwrites nothing.
+            assert "interrupted" in str(error) and allowed > 1
+        else:
+            assert found == old or (found["config.json"] == b"2" and "model.safetensors" not in found)
+    if allowed == 3:
+        # A model in a subdirectory does not replace the configuration.
+        put(site, source, tmp_path_factory.mktemp("nested"), {"sub/model.safetensors": b""})
+        with pytest.raises(FileNotFoundError, match="interrupted"):
+            site.fetch(source)
+        old["sub/model.safetensors"] = b""
+    put(site, source, tmp_path, {})
+    assert site.fetch(source) == old
 
 
 def test_put_warns_whenever_it_skips_weights(site: Site, source: str, tmp_path: Path) -> None:

@@ -16,7 +16,7 @@ from harness import Cache, Killed, Mortal
 import infinicache.safetensors
 from infinicache import Client, _folder, _replacement
 from infinicache._group import Group
-from infinicache._steps import Steps
+from infinicache._steps import LatestUnknownError, Steps
 from infinicache._trainer_run import TrainerRun
 
 pytestmark = [pytest.mark.usefixtures("patient_saves"), pytest.mark.filterwarnings("ignore::UserWarning")]
@@ -78,6 +78,21 @@ class History:
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(_replacement, "Lookup", fail_once)
             self.save_model()
+
+    def end_with_blind_save(self) -> None:
+        """Saves a model although nothing can be looked up. That drops the step, which must not keep its old weights."""
+        if self.random.random() < 0.5:
+            self.job = self.start("job", client := Mortal(10**6))
+            client._allowed = self.random.randrange(20)
+            with contextlib.suppress(Killed):
+                self.job.follow(ALONE, saved=1)
+        real = _replacement.Lookup
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(_replacement, "Lookup", lambda _: real(lambda: (self.root / "absent").read_bytes()))
+            self.save_model()
+        with pytest.raises(LatestUnknownError, match="step 1 has no .manifest.json"):
+            Steps(Client(), self.path, _folder.LAYOUT).latest()
+        assert int(infinicache.safetensors.load(f"{self.path}/1")["weight"]) == self.weight
 
     def put_in_pieces(self) -> None:
         """Uploads an index and its shard with a `put` for each. An index that arrives first replaces nothing."""
@@ -188,3 +203,4 @@ def test_step_keeps_its_state_and_gets_the_newest_weights(cache: Cache, path: st
         print(action.__name__)
         action()
         history.resume_elsewhere()
+    history.end_with_blind_save()

@@ -97,6 +97,9 @@ impl Replacement {
             if stored.contains(&join(&family.directory, "adapter_config.json")) {
                 rivals.extend(family.combined().iter().flat_map(Family::entry_points));
             }
+            if stored.contains(&join(&family.directory, "trainer_state.json")) {
+                rivals.extend(family.resumed_instead(uploaded));
+            }
         }
         rivals.extend(families.iter().flat_map(Family::rivals));
         // Without an index, vLLM loads all the files of a format.

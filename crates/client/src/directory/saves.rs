@@ -52,6 +52,9 @@ pub(super) enum Question {
     },
     /// Has a save that does not count written any of these files, which no index records?
     Leftovers(Vec<String>, Leftovers),
+    /// An interrupted save has overwritten files beside a manifest. Does its `shard` have a mark? If not, nothing tells
+    /// which files those are.
+    Overwritten { directory: String, shard: String },
 }
 
 /// How to recognize the files of a save that is unfinished, or has been replaced with its files.
@@ -158,6 +161,7 @@ impl Listing {
                     names.extend(originals.iter().map(|(name, _)| name));
                 }
                 Question::HasMarks { witnesses, .. } => names.extend(witnesses),
+                Question::Overwritten { shard, .. } => _ = names.insert(shard),
                 Question::Leftovers(files, _) => {
                     names.extend(files.iter().filter(|name| is_wanted(name)));
                 }
@@ -198,6 +202,11 @@ impl Listing {
                         }
                     }
                 }
+                Question::Overwritten { directory, shard } => {
+                    if marks.get(&shard).and_then(Mark::of).is_none() {
+                        self.leave_out(&directory)?;
+                    }
+                }
                 Question::Leftovers(names, leftovers) => {
                     for name in names {
                         let relative = &name[leftovers.directory.len()..];
@@ -233,7 +242,7 @@ impl Listing {
         match (manifest_of(directory), manifest_of(&spare)) {
             (Some(CommitFile::Manifest(manifest)), _) => {
                 let mut absent = self.pin(directory, &manifest.files);
-                // A model's save deletes this file even if it cannot look for a manifest.
+                // Up to release 0.5, a model's save deletes this file without amending the manifest.
                 if self.files.contains_key(&format!("{directory}{INDEX}")) {
                     absent.retain(|name| name[directory.len()..] != *SINGLE_FILE);
                 }
@@ -323,10 +332,19 @@ impl Listing {
             }
             _ => None,
         };
-        let accepted = match commits.get(&format!("{directory}{MANIFEST}")) {
-            Some(CommitFile::Manifest(manifest)) => manifest.follows.clone().unwrap_or_default(),
-            _ => BTreeSet::new(),
+        let manifest = match commits.get(&format!("{directory}{MANIFEST}")) {
+            Some(CommitFile::Manifest(manifest)) => Some(manifest),
+            _ => None,
         };
+        if let Some(shard) = manifest.and_then(|it| orphans.get(it.overwritten_by.as_ref()?)) {
+            self.questions.push(Question::Overwritten {
+                directory: directory.to_owned(),
+                shard: shard.clone(),
+            });
+        }
+        let accepted = manifest
+            .and_then(|it| it.follows.clone())
+            .unwrap_or_default();
         orphans.retain(|id, _| !accepted.contains(id));
         let mut leftovers = Leftovers {
             directory: directory.to_owned(),

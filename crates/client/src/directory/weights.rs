@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use super::{save_rules::names::save_of, tree::split};
+use super::{
+    save_rules::names::{SINGLE_FILE, save_of},
+    tree::split,
+};
 
 const SAFETENSORS: &str = "safetensors";
 const PICKLE: &str = "bin";
@@ -199,6 +202,14 @@ impl Family {
             extension: SAFETENSORS,
             ..self.clone()
         })
+    }
+
+    /// Returns the file that `Trainer` resumes from instead of this family, if `uploaded` has only its index.
+    pub(super) fn resumed_instead(&self, uploaded: &BTreeSet<String>) -> Option<String> {
+        let is_default = self.variant.is_none() && self.stem == "model";
+        let has_single = uploaded.contains(&join(&self.directory, SINGLE_FILE));
+        (is_default && self.extension == SAFETENSORS && !has_single)
+            .then(|| join(&self.directory, "pytorch_model.bin"))
     }
 
     /// Returns the adapters that transformers would apply to this model, or the models to which it would apply this

@@ -42,7 +42,7 @@ impl SaveMetadata {
 }
 
 /// The stored form of a manifest.
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(in crate::directory) struct StoredManifest {
     /// It is random, so that each save has another ETag.
     pub(super) id: String,
@@ -53,6 +53,9 @@ pub(in crate::directory) struct StoredManifest {
     /// In a spare, the files of the earlier save that are part of this one. They stay in the directory itself.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) kept: BTreeSet<String>,
+    /// The ID of a model's save that has begun to overwrite files here, until other weights are committed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in crate::directory) overwritten_by: Option<String>,
 }
 
 impl StoredManifest {
@@ -75,15 +78,16 @@ impl StoredManifest {
         written: &BTreeSet<String>,
     ) -> Option<Vec<u8>> {
         let mut files = remaining_files(&self.files, deleted, written);
-        if files == self.files {
-            return None;
+        if files != self.files {
+            files.extend(written.iter().filter(|name| may_be_weights(name)).cloned());
         }
-        files.extend(written.iter().filter(|name| may_be_weights(name)).cloned());
+        let has_model = families_in(written).any(|family| family.directory.is_empty());
         let amended = Self {
             files,
+            overwritten_by: self.overwritten_by.clone().filter(|_| !has_model),
             ..self.clone()
         };
-        (amended.files != self.files).then(|| amended.encode())
+        (amended != *self).then(|| amended.encode())
     }
 }
 

@@ -56,7 +56,7 @@ pub(super) enum Folder {
     Absent,
     /// A manifest with all its files, and its metadata.
     Complete(StoredManifest, BTreeMap<String, String>),
-    /// A save that was interrupted or has lost a file.
+    /// A save that was interrupted, has lost a file, or cannot be read.
     Incomplete {
         /// Its guard, its manifest and its spare.
         leftovers: Vec<String>,
@@ -79,10 +79,19 @@ impl Folder {
 impl EarlierSave {
     /// Returns what a save must assume if the lookup fails. The cache may still serve the `manifest`.
     pub fn unknown(keeps_files: bool, manifest: Option<&[u8]>) -> Self {
-        let manifest = manifest.and_then(StoredManifest::parse);
+        let folder = match manifest.map(StoredManifest::parse) {
+            Some(Some(manifest)) => Folder::Complete(manifest, BTreeMap::new()),
+            // It is only some file with that name.
+            Some(None) => Folder::Absent,
+            // A manifest that cannot be amended would lead readers to the old weights.
+            None => Folder::Incomplete {
+                leftovers: vec![format!("{SPARE}{MANIFEST}"), MANIFEST.into(), GUARD.into()],
+                kept: BTreeSet::new(),
+            },
+        };
         Self {
             keeps_files,
-            folder: manifest.map_or(Folder::Absent, |it| Folder::Complete(it, BTreeMap::new())),
+            folder,
             // No file has this ETag. So if there is a single file, readers refuse the directory until it is deleted.
             single_etag: Some(String::new()),
             ..Self::default()

@@ -84,6 +84,7 @@ impl FolderSave {
             files,
             follows: Some(earlier.saves.clone().unwrap_or_default()),
             kept,
+            overwritten_by: None,
         };
         let path = self.path(MANIFEST);
         changes.push(Change::Put {

@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 
 use super::{
     change::Change,
-    commit_file::SaveMetadata,
+    commit_file::{SaveMetadata, StoredManifest},
     earlier::{EarlierSave, Folder},
     mark::{self, WeightsVersion},
     names::{GUARD, INDEX, MANIFEST, SINGLE_FILE, is_inside, save_id, shard_name, without_dot},
@@ -77,14 +77,34 @@ impl ModelSave {
     /// Returns the changes between the shards and the files.
     ///
     /// Without a hash, only its mark shows that a file belongs to another save than the weights, and neither a
-    /// directory origin nor a fallback has marks. So the guard keeps readers out until the commit.
+    /// directory origin nor a fallback has marks. So the guard, or an entry in the manifest, keeps readers out until the
+    /// commit.
     pub fn begin_files(&self, earlier: &EarlierSave) -> Option<Change> {
-        let needs_guard = earlier.overwrites_unrecorded && matches!(earlier.folder, Folder::Absent);
-        needs_guard.then(|| Change::Put {
-            path: self.path(GUARD),
-            contents: Vec::new(),
-            metadata: BTreeMap::new(),
-        })
+        if !earlier.overwrites_unrecorded {
+            return None;
+        }
+        match &earlier.folder {
+            Folder::Absent => Some(Change::Put {
+                path: self.path(GUARD),
+                contents: Vec::new(),
+                metadata: BTreeMap::new(),
+            }),
+            Folder::Complete(manifest, metadata) => Some(Change::Put {
+                path: self.path(MANIFEST),
+                contents: self.manifest_during(manifest, earlier).encode(),
+                metadata: metadata.clone(),
+            }),
+            Folder::Incomplete { .. } => None,
+        }
+    }
+
+    /// Returns what [`Self::begin_files`] makes of the directory's `manifest`.
+    fn manifest_during(&self, manifest: &StoredManifest, earlier: &EarlierSave) -> StoredManifest {
+        let mut manifest = manifest.clone();
+        if earlier.overwrites_unrecorded {
+            manifest.overwritten_by = Some(self.id.clone());
+        }
+        manifest
     }
 
     /// Returns the changes that replace the model, once all shards and files are stored. `weight_map` has the shard of
@@ -127,6 +147,7 @@ impl ModelSave {
             Folder::Complete(manifest, metadata) => {
                 let mut weights = BTreeSet::from_iter(weight_map.values().cloned());
                 weights.insert(INDEX.to_owned());
+                let manifest = self.manifest_during(manifest, earlier);
                 let amended = manifest.amended(&earlier.replaced, &weights);
                 changes.extend(amended.map(|contents| Change::Put {
                     path: self.path(MANIFEST),
@@ -136,7 +157,10 @@ impl ModelSave {
             }
             // Readers would refuse the new model for its sake.
             Folder::Incomplete { leftovers, .. } => {
-                changes.push(Change::delete(leftovers.iter().map(|name| self.path(name))));
+                let others = leftovers
+                    .iter()
+                    .filter(|name| !self.hashes.contains_key(*name));
+                changes.push(Change::delete(others.map(|name| self.path(name))));
             }
         }
         if earlier.single_etag.is_some() {
