@@ -1,15 +1,19 @@
 //! Replaces a member that has failed during a write.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use infinicache_engine::{Error, retry_pauses};
-use infinicache_host::{boxed, fail_point, stall_point};
+use infinicache_host::{boxed, clock, fail_point, stall_point};
 use infinicache_pool::Member;
 use infinicache_wire::{WriteId, control::Placed};
 use tokio::time;
 
 use super::Writes;
 use crate::capacity::{InsufficientCapacity, Share, open_writes::OpenWrite};
+
+/// How long a write waits for a node to wake. If the only spare nodes are on a dead host, the write must fail, and
+/// its repetition gets a narrower code.
+const SUBSTITUTE_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Writes {
     /// Finds another member for a chunk whose member failed.
@@ -50,18 +54,22 @@ impl Writes {
             (state.nodes_except(index), failed)
         };
         let parity = write.code.parity();
-        let placed = match self
-            .placement
-            .place(write.class, 1, parity, &others, &failed)
-            .await
-        {
+        let deadline = clock::now() + SUBSTITUTE_TIMEOUT;
+        let others = &others;
+        let place = |avoided| async move {
+            let placing = self
+                .placement
+                .place(write.class, 1, parity, others, avoided);
+            let placed =
+                clock::within(deadline.saturating_duration_since(clock::now()), placing).await;
+            placed.unwrap_or(Err(Error::TimedOut(
+                "waiting for a replacement node".into(),
+            )))
+        };
+        let placed = match place(&failed).await {
             Ok(placed) => placed,
             // The failed node may have a new instance, which is as good as any other.
-            Err(_) => {
-                self.placement
-                    .place(write.class, 1, parity, &others, &[])
-                    .await?
-            }
+            Err(_) => place(&[]).await?,
         };
         placed.into_iter().next().ok_or(Error::NoWrite)
     }
