@@ -257,6 +257,17 @@ pub(crate) async fn check_surplus_proxy(world: &Arc<World>) {
     }
 }
 
+/// Returns where the value of `key` is, without counting as a read.
+async fn peek(redis: &mut Redis, key: &str) -> Result<Option<Located>, String> {
+    match redis.ask(&[b"IC.LOCATE", key.as_bytes(), b"PEEK"]).await {
+        Ok(BytesFrame::Null) => Ok(None),
+        Ok(BytesFrame::BulkString(json)) => serde_json::from_slice(&json)
+            .map(Some)
+            .map_err(|it| it.to_string()),
+        other => Err(format!("{other:?}")),
+    }
+}
+
 /// Returns a violation for each node whose chunk count differs from the catalog.
 async fn leftovers(world: &World) -> Result<Vec<String>, String> {
     let run = leader(world).await.ok_or("there is no proxy")?;
@@ -272,7 +283,12 @@ async fn leftovers(world: &World) -> Result<Vec<String>, String> {
     let view = view(&mut redis).await?;
     let mut listed: BTreeMap<_, u64> = BTreeMap::new();
     for key in all_keys(world) {
-        if world.has_gateway && !world.state().merged_keys.contains(&key) {
+        let mut located = peek(&mut redis, &key).await?;
+        let version = located.as_ref().map(|it| (key.clone(), it.version));
+        if let Some(version) = version
+            && world.has_gateway
+            && !world.state().merged_versions.contains(&version)
+        {
             // As for a client of the first release, this merges a list of extents into one object.
             // No extent may then be left. It also restores a parked value, so it is done only once.
             let merging = redis.ask(&[b"IC.LOCATE", key.as_bytes()]).await;
@@ -283,25 +299,19 @@ async fn leftovers(world: &World) -> Result<Vec<String>, String> {
                 }
                 return Err(format!("key {key} cannot be merged: {error}"));
             }
-            world.state().merged_keys.insert(key.clone());
+            world.state().merged_versions.insert(version);
+            located = peek(&mut redis, &key).await?;
         }
-        match redis.ask(&[b"IC.LOCATE", key.as_bytes(), b"PEEK"]).await {
-            Ok(BytesFrame::Null) => {}
-            Ok(BytesFrame::BulkString(json)) => {
-                let located: Located =
-                    serde_json::from_slice(&json).map_err(|it| it.to_string())?;
-                let holders: BTreeSet<_> = located.members.iter().flatten().collect();
-                if !located.parked && holders.len() < located.members.len() {
-                    let members = &located.members;
-                    return Err(format!(
-                        "key {key} is missing a chunk or has two on one member: {members:?}"
-                    ));
-                }
-                for member in located.members.into_iter().flatten() {
-                    *listed.entry(member).or_default() += 1;
-                }
-            }
-            other => return Err(format!("{other:?}")),
+        let Some(located) = located else { continue };
+        let holders: BTreeSet<_> = located.members.iter().flatten().collect();
+        if !located.parked && holders.len() < located.members.len() {
+            let members = &located.members;
+            return Err(format!(
+                "key {key} is missing a chunk or has two on one member: {members:?}"
+            ));
+        }
+        for member in located.members.into_iter().flatten() {
+            *listed.entry(member).or_default() += 1;
         }
     }
     let mut found = Vec::new();

@@ -294,7 +294,7 @@ pub enum Directed {
     Moved,
     /// The links of all holders of a value break while they hand it over.
     BrokenDrain,
-    /// The same happens while a new leader fills its catalog.
+    /// The links of all draining holders of a value break while a new leader fills its catalog.
     BrokenDrainInRecovery,
     /// All holders of a value are unresponsive while a new leader fills its catalog.
     SilentInRecovery,

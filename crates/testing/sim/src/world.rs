@@ -111,8 +111,8 @@ pub(crate) struct WorldState {
     pub(crate) other_keys: Vec<String>,
     /// The addresses of the killed proxies whose sockets may still be open.
     pub(crate) killed_addresses: Vec<IpAddr>,
-    /// The keys whose extents the audit has merged.
-    pub(crate) merged_keys: BTreeSet<String>,
+    /// The versions whose extents the audit has merged. A request that its client has given up may still add one.
+    pub(crate) merged_versions: BTreeSet<(String, Version)>,
     /// The IDs of the values that were written with attributes.
     pub(crate) with_attributes: BTreeSet<u64>,
     pub(crate) etags: Etags,
