@@ -438,7 +438,7 @@ impl Connection {
             let written = written.into_iter().collect();
             let earlier =
                 save_rules::EarlierSave::find(&client, &directory, &written, keeps_files).await?;
-            Ok(Output::EarlierSave(EarlierSave(earlier)))
+            Ok(Output::EarlierSave(Box::new(EarlierSave(earlier))))
         })
     }
 

@@ -24,7 +24,7 @@ pub(crate) enum Output {
     Contents(Bytes),
     Info(ObjectInfo),
     Page(ObjectPage),
-    EarlierSave(EarlierSave),
+    EarlierSave(Box<EarlierSave>),
     /// The path and outcome of each object. The first failure becomes the exception.
     Many(Vec<(String, Outcome)>),
 }
@@ -58,7 +58,7 @@ impl Output {
             Self::Names(names) => names.into_bound_py_any(py),
             Self::Contents(contents) => new_bytes(py, &contents),
             Self::Info(info) => class("ObjectInfo")?.call1(fields(info)),
-            Self::EarlierSave(earlier) => earlier.into_bound_py_any(py),
+            Self::EarlierSave(earlier) => (*earlier).into_bound_py_any(py),
             Self::Many(outcomes) => {
                 let results = outcomes.into_iter().map(|(path, outcome)| match outcome {
                     Ok(output) => output.into_python(py, &path),
