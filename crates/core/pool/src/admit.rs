@@ -313,7 +313,7 @@ impl Admission {
             info!(node = %node.name, member = %member.id, "node disconnected");
             let lifecycle = &mut node.state().lifecycle;
             // It repeats its goodbye when it reconnects. Until then, another leader could use its chunks.
-            if self.may_reconnect(member) {
+            if self.is_drain_interrupted(member) {
                 member.set_left(false);
             }
             action = if member.has_left() {
@@ -335,13 +335,13 @@ impl Admission {
     /// itself, `Predecessors` gives it up later.
     fn lose_replaced(&self, id: MemberId) {
         let member = self.members.get(id);
-        let may_reconnect = member.is_some_and(|member| self.may_reconnect(&member));
-        if !may_reconnect || fail_point("predecessors_may_reconnect") {
+        let is_interrupted = member.is_some_and(|member| self.is_drain_interrupted(&member));
+        if !is_interrupted || fail_point("predecessors_may_reconnect") {
             self.actions.departures.lose(id);
         }
     }
 
-    fn may_reconnect(&self, member: &Member) -> bool {
+    fn is_drain_interrupted(&self, member: &Member) -> bool {
         let is_recovering = self.prepare.is_recovering();
         member.drain_interrupted_at(is_recovering).is_some()
     }
