@@ -64,11 +64,9 @@ async fn count_too_large(world: &World) -> Result<u64, String> {
     let mut redis = Redis::connect(run.redis()).await.map_err(text)?;
     let mut count = 0;
     for key in BTreeSet::from_iter(all_keys(world)) {
-        let reply = redis.ask(&[b"IC.LOCATE", key.as_bytes(), b"PEEK"]).await;
-        let BytesFrame::BulkString(json) = reply.map_err(text)? else {
+        let Some(value) = peek(&mut redis, &key).await? else {
             continue;
         };
-        let value: Located = serde_json::from_slice(&json).map_err(|it| it.to_string())?;
         let both_chunks = value.size / u64::from(value.data) + value.size / swarm.data as u64;
         count += u64::from(
             usize::from(value.parity) < swarm.parity

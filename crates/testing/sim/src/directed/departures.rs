@@ -82,15 +82,7 @@ pub(super) async fn broken_drain(world: &Arc<World>) {
     let run = begin(world).await;
     ask(world, &run, set(0)).await;
     let before = Barrier::new(&run.process, "complete_rebuilt");
-    let leaving = holders(world, 0);
-    leaving.iter().for_each(|node| node.term.cancel());
-    if chance(50) {
-        for node in &leaving {
-            start_node(world, node.name);
-        }
-    }
-    pause(300, 1_000).await;
-    break_links(&run, &leaving).await;
+    interrupt_drain(world, &run).await;
     pause(100, 1_000).await;
     drop(before);
     until_healthy(world).await;
@@ -104,6 +96,15 @@ pub(super) async fn broken_drain_in_recovery(world: &Arc<World>) {
     let next = start_after(world, &run);
     let before = Barrier::new(&next.process, "adopt");
     reached(&before).await;
+    interrupt_drain(world, &next).await;
+    pause(0, 1_000).await;
+    drop(before);
+    until_healthy(world).await;
+    ask(world, &next, GET).await;
+}
+
+/// Terminates the holders of the first key. Then resets their connections, and keeps them from `run` for a while.
+async fn interrupt_drain(world: &Arc<World>, run: &Run) {
     let leaving = holders(world, 0);
     leaving.iter().for_each(|node| node.term.cancel());
     if chance(50) {
@@ -112,15 +113,6 @@ pub(super) async fn broken_drain_in_recovery(world: &Arc<World>) {
         }
     }
     pause(300, 1_000).await;
-    break_links(&next, &leaving).await;
-    pause(0, 1_000).await;
-    drop(before);
-    until_healthy(world).await;
-    ask(world, &next, GET).await;
-}
-
-/// Resets the connections of the `leaving` nodes, and keeps them from `run` for a while.
-async fn break_links(run: &Run, leaving: &[Instance]) {
     for (id, ends) in network::connections() {
         let has_end = |node: &Instance| ends.iter().any(|end| end.ip() == node.process.address());
         if leaving.iter().any(has_end) {
