@@ -28,6 +28,8 @@ class Request:
     status: int = 0
     # The client's IP address.
     address: str = LOCAL
+    # The bytes of the response's body that have been sent.
+    sent: int = 0
 
     @property
     def path(self):
@@ -130,6 +132,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.end_headers()
         for piece in pieces(reply.body) if self.command != "HEAD" and reply.status != 304 else ():
             owner.network.transmit(len(piece))
+            request.sent += len(piece)
             self.wfile.write(piece)
 
     do_GET = do_HEAD = do_POST = do_PUT = do_PATCH = do_DELETE = do_OPTIONS = do_CONNECT = serve

@@ -1,5 +1,6 @@
 """Compares the cache's figures with what its clients and its origin have counted, after random loads."""
 
+import collections
 import contextlib
 import http.client
 import json
@@ -36,8 +37,10 @@ class Loads:
     def __init__(self, case, seed):
         self.case, self.random, self.sandbox = case, random.Random(seed), case.sandbox
         self.hub = Hub(self.sandbox)
+        self.files = []
         for model in MODELS:
-            self.hub.add(f"acme/{model}", {name: self.random.randbytes(size) for name, size in SIZES.items()})
+            added = self.hub.add(f"acme/{model}", {name: self.random.randbytes(size) for name, size in SIZES.items()})
+            self.files += added.commits[added.refs["main"]].values()
         services = mirror_of("huggingface", self.hub, NO_RECHECKS)
         services += [self.hub.bucket(model, f"acme/{model}") + ",ttl=1h" for model in MODELS]
         self.tier = ["small", "disk", "store"][seed % 3]
@@ -51,6 +54,8 @@ class Loads:
         self.cache = case.start(*services, *tiers[self.tier], pool=pool, INFINICACHE_SECRET=SECRET).wake()
         self.servers = [(self.cache.url, self.cache.s3), self.start_front(services)]
         self.received = self.cancellations = 0
+        # The requests that the download host has received during each step.
+        self.fetches = []
 
     def start_front(self, services):
         mirror, s3, redis = (self.sandbox.port() for _ in range(3))
@@ -65,7 +70,20 @@ class Loads:
         self.model, self.is_mirrored = self.random.choice(MODELS), self.random.random() < 0.5
         self.name = f"hf://acme/{self.model}" if self.is_mirrored else f"s3://{self.model}/"
         actions = [self.get, self.get, self.download, self.read_ranges, self.cancel, self.evict, self.move]
+        earlier = len(self.hub.downloads.requests)
         self.random.choice(actions)()
+        self.fetches.append(self.hub.downloads.requests[earlier:])
+
+    def refetched(self):
+        """Returns the bytes that the origin has sent beyond the size of their file, within one step."""
+        sizes = {f"/objects/{file.xet_hash}": len(file.content) for file in self.files}
+        excess = 0
+        for requests in self.fetches:
+            sent = collections.Counter()
+            for request in requests:
+                sent[request.path] += request.sent
+            excess += sum(max(0, count - sizes[path]) for path, count in sent.items())
+        return excess
 
     def choose_file(self, name):
         """Returns the URL of a server, and the path of a file there."""
@@ -178,9 +196,14 @@ class Figures(Case):
         self.assertEqual({source: int(value) for source, value in counters}, sources)
         page = re.sub(r"(<[^>]*>|\s)+", " ", fetch(loads.cache.admin, "/").body.decode())
         shown = float(re.search(r"hit ratio ([\d.]+) %", page)[1])
-        expected = 100 * max(0, 1 - sent / loads.received)
-        print(f"seed {seed}: the page shows {shown} %, and the others counted {expected:.1f} %", file=sys.stderr)
-        self.assertAlmostEqual(shown, expected, delta=2)
+        self.assertAlmostEqual(shown, 100 * (1 - sources["origin"] / total), delta=0.1)
+
+        # A cache that is too small may evict a page that it has fetched ahead, and fetch it again. No client has read
+        # the first copy, so that is no miss. But a second fetch for another client is one.
+        fewest, most = sent - loads.refetched(), sent
+        print(f"seed {seed}: {sources['origin']} bytes missed, of {fewest} to {most}", file=sys.stderr)
+        self.assertGreaterEqual(sources["origin"], fewest - loads.received / 50)
+        self.assertLessEqual(sources["origin"], most + loads.received / 50)
 
     def check_next_load(self, loads):
         """Checks that `cached` and `stat` tell where the bytes of a load will come from, and that it says so too."""
