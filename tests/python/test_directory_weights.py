@@ -206,13 +206,18 @@ def test_put_names_a_configuration_that_leads_to_other_weights(site: Site, sourc
     assert not put(site, source, tmp_path, {"config.json": b"{}"}, "--quiet")
 
 
+@pytest.mark.parametrize("is_pruned", [False, True])
 @pytest.mark.parametrize("allowed", range(1, 5))
 def test_killed_save_over_a_manifest_is_noticed_without_marks(
-    site: Site, path: str, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory, allowed: int
+    site: Site, path: str, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory, allowed: int, is_pruned: bool
 ) -> None:
     source = path.replace("scratch", "disk")
-    write(tmp_path, old := CONFIG | MODEL.files(1))
+    write(tmp_path, old := CONFIG | MODEL.files(1) | {"optimizer.pt": b"state"})
     _folder.upload(site.client, tmp_path, source, Group(None))
+    if is_pruned:
+        site.client.delete(f"{source}/optimizer.pt")
+        (tmp_path / "optimizer.pt").unlink()
+        del old["optimizer.pt"]
     with pytest.raises(Killed):
         client = Mortal(allowed, site.mirror.cache.url)
         save(source, {"weight": torch.zeros(1)}, files={"config.json": b"2"}, client=client)

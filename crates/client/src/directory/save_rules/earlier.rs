@@ -58,6 +58,8 @@ pub(super) enum Folder {
     Complete(StoredManifest, BTreeMap<String, String>),
     /// A save that was interrupted, has lost a file, or cannot be read.
     Incomplete {
+        /// The manifest that has lost a file, and its metadata. Without marks, readers still accept it.
+        manifest: Option<(StoredManifest, BTreeMap<String, String>)>,
         /// Its guard, its manifest and its spare.
         leftovers: Vec<String>,
         /// The files that it was to take over from the save before it.
@@ -85,6 +87,7 @@ impl EarlierSave {
             Some(None) => Folder::Absent,
             // A manifest that cannot be amended would lead readers to the old weights.
             None => Folder::Incomplete {
+                manifest: None,
                 leftovers: vec![format!("{SPARE}{MANIFEST}"), MANIFEST.into(), GUARD.into()],
                 kept: BTreeSet::new(),
             },
@@ -348,6 +351,7 @@ impl Stored<'_> {
 
     async fn folder(&self) -> Result<Folder, Error> {
         let mut names = vec![GUARD.to_owned()];
+        let mut incomplete = None;
         if let Some(file) = self.files.get(MANIFEST) {
             let bytes = self.read(file).await?.unwrap_or_default();
             if let Some(manifest) = StoredManifest::parse(&bytes) {
@@ -356,10 +360,12 @@ impl Stored<'_> {
                 unlisted.insert(MANIFEST.to_owned());
                 let count = unlisted.len();
                 let mut found = self.stat_all(unlisted.into_iter()).await?;
-                if found.len() == count
-                    && let Some(file) = found.remove(MANIFEST)
-                {
-                    return Ok(Folder::Complete(manifest, file.metadata));
+                let is_complete = found.len() == count;
+                if let Some(file) = found.remove(MANIFEST) {
+                    if is_complete {
+                        return Ok(Folder::Complete(manifest, file.metadata));
+                    }
+                    incomplete = Some((manifest, file.metadata));
                 }
                 names.push(MANIFEST.to_owned());
             }
@@ -374,6 +380,7 @@ impl Stored<'_> {
         };
         names.extend(spare.into_keys());
         Ok(Folder::Incomplete {
+            manifest: incomplete,
             leftovers: names,
             kept: self.stat_all(kept.into_iter()).await?.into_keys().collect(),
         })

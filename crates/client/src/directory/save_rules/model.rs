@@ -89,12 +89,17 @@ impl ModelSave {
                 contents: Vec::new(),
                 metadata: BTreeMap::new(),
             }),
-            Folder::Complete(manifest, metadata) => Some(Change::Put {
+            Folder::Complete(manifest, metadata)
+            | Folder::Incomplete {
+                manifest: Some((manifest, metadata)),
+                ..
+            } => Some(Change::Put {
                 path: self.path(MANIFEST),
                 contents: self.manifest_during(manifest, earlier).encode(),
                 metadata: metadata.clone(),
             }),
-            Folder::Incomplete { .. } => None,
+            // It has a guard already.
+            Folder::Incomplete { manifest: None, .. } => None,
         }
     }
 
