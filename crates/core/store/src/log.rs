@@ -219,7 +219,7 @@ impl Log {
     ) -> Result<(), Error> {
         let (mut durable, began) = (self.durable.subscribe(), clock::now());
         while durable.borrow_and_update() < position {
-            let deadline = {
+            let (deadline, is_blocked) = {
                 let state = self.state();
                 if is_settled(&state) {
                     break;
@@ -227,10 +227,14 @@ impl Log {
                 let stalled = state.since.unwrap_or_else(clock::now) + STALLED;
                 // A blocked log never stalls.
                 let blocked = state.blocked_since.map(|it| it.max(began) + 2 * STALLED);
-                blocked.map_or(stalled, |it| it.min(stalled))
+                let deadline = blocked.map_or(stalled, |it| it.min(stalled));
+                (deadline, blocked.is_some())
             };
             if clock::now() >= deadline {
-                let text = "the backing store is not responding: the outcome of the last change is unknown";
+                let cause = if is_blocked { "full" } else { "not responding" };
+                let text = format!(
+                    "the backing store is {cause}: the outcome of the last change is unknown"
+                );
                 return Err(Error::TimedOut(text.into()));
             }
             let _ = time::timeout_at(deadline.into(), durable.changed()).await;

@@ -264,7 +264,7 @@ impl Metadata {
             .is_some_and(|it| it.residence.backup().is_some());
         if is_logged && log.is_stalled() || self.until_logged(key).await.is_err() {
             return Err(Error::Unreachable(
-                "the backing store is not responding; the key is unchanged".into(),
+                "the backing store is full or not responding; the key is unchanged".into(),
             ));
         }
         Ok(())

@@ -184,7 +184,8 @@ async fn blocked_expiry_change_is_settled_by_withdrawal() {
     volume.capacity.store(0, Relaxed);
     backup.record(&[0], version(0), Expiry::default());
     assert_eq!(log.blocked_keys().await, [&[0][..]]);
-    assert!(log.until_settled(&[0]).await.is_err());
+    let error = log.until_settled(&[0]).await.unwrap_err().to_string();
+    assert!(error.contains("the backing store is full"), "{error}");
     backup.withdraw(&[0], version(0));
     log.until_settled(&[0]).await.unwrap();
 }
