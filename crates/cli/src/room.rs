@@ -34,10 +34,13 @@ pub async fn check_cached(servers: &Servers, objects: &[(Vec<u8>, u64)]) -> Resu
             let what = || format!("cannot warm {}", Key::from_bytes(&key[..]));
             until_cached(&port, key, *size).await.with_context(what)
         };
-        let checks = stream::iter(objects).map(Ok);
-        checks
-            .try_for_each_concurrent(PARALLEL_CHECKS, &check)
-            .await
+        let check_all = || {
+            let checks = stream::iter(objects).map(Ok);
+            checks.try_for_each_concurrent(PARALLEL_CHECKS, &check)
+        };
+        check_all().await?;
+        // A page that was still being stored may have evicted an object that had passed already.
+        check_all().await
     };
     match checking.await {
         Err(error) if is_refusal(&error) => Ok(()),
