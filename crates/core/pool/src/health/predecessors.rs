@@ -47,16 +47,15 @@ impl Predecessors {
             }
             // It is not known yet which chunks it holds. But the recovery may need it to count as gone.
             if is_recovering {
-                let interrupted_at = member.drain_interrupted_at(is_recovering);
-                if interrupted_at.is_some_and(|at| !self.may_reconnect(&member, at.max(since))) {
+                let is_interrupted = member.drain_interrupted_at(true).is_some();
+                if is_interrupted && !self.may_reconnect(&member, since) {
                     self.departures.lose(member.id);
                 }
                 continue;
             }
             // Its link has broken, or a recovery has dropped it.
             let Some(link) = member.link() else {
-                let interrupted_at = member.drain_interrupted_at(is_recovering);
-                if interrupted_at.is_none_or(|at| !self.may_reconnect(&member, at.max(since))) {
+                if !self.may_reconnect(&member, since) {
                     self.departures.lose(member.id);
                 }
                 continue;
@@ -83,8 +82,11 @@ impl Predecessors {
         self.membership.remove_drained(&empty);
     }
 
-    /// Returns whether to wait for a member that has had no link `since`. Meanwhile it counts against every quorum.
+    /// Returns whether to wait for a member without a link. Meanwhile it counts against every quorum.
     fn may_reconnect(&self, member: &Member, since: Instant) -> bool {
-        clock::now() < since + self.timing.lost_after && !self.platform.is_pod_gone(member)
+        let is_recent = |at: Instant| clock::now() < at.max(since) + self.timing.lost_after;
+        // A recovery may have begun since the caller asked, and the member then only seems empty.
+        let interrupted_at = member.drain_interrupted_at(self.prepare.is_recovering());
+        interrupted_at.is_some_and(is_recent) && !self.platform.is_pod_gone(member)
     }
 }
