@@ -98,7 +98,7 @@ impl ModelSave {
                 contents: self.manifest_during(manifest, earlier).encode(),
                 metadata: metadata.clone(),
             }),
-            // It has a guard already.
+            // It has a guard already, or the lookup has failed.
             Folder::Incomplete { manifest: None, .. } => None,
         }
     }
