@@ -39,8 +39,11 @@ pub async fn check_cached(servers: &Servers, objects: &[(Vec<u8>, u64)]) -> Resu
             checks.try_for_each_concurrent(PARALLEL_CHECKS, &check)
         };
         check_all().await?;
-        // A page that was still being stored may have evicted an object that had passed already.
-        check_all().await
+        if objects.len() > 1 {
+            // A page that was still being stored may have evicted an object that had passed already.
+            check_all().await?;
+        }
+        Ok(())
     };
     match checking.await {
         Err(error) if is_refusal(&error) => Ok(()),
