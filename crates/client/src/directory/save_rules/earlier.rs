@@ -54,12 +54,12 @@ pub struct EarlierSave {
 pub(super) enum Folder {
     #[default]
     Absent,
-    /// A manifest with all its files, and its metadata.
-    Complete(StoredManifest, BTreeMap<String, String>),
+    /// A manifest with all its files.
+    Complete(ManifestFile),
     /// A save that was interrupted, has lost a file, or cannot be read.
     Incomplete {
-        /// The manifest that has lost a file, and its metadata. Without marks, readers still accept it.
-        manifest: Option<(StoredManifest, BTreeMap<String, String>)>,
+        /// The manifest that has lost a file. Without marks, readers still accept it.
+        manifest: Option<ManifestFile>,
         /// Its guard, its manifest and its spare.
         leftovers: Vec<String>,
         /// The files that it was to take over from the save before it.
@@ -67,12 +67,19 @@ pub(super) enum Folder {
     },
 }
 
+/// A manifest, with the metadata that its object keeps when a save amends it.
+#[derive(Debug)]
+pub(super) struct ManifestFile {
+    pub(super) manifest: StoredManifest,
+    pub(super) metadata: BTreeMap<String, String>,
+}
+
 impl Folder {
     /// Returns the files that the next save can take over.
     pub(super) fn files(&self) -> Option<&BTreeSet<String>> {
         match self {
             Self::Absent => None,
-            Self::Complete(manifest, _) => Some(&manifest.files),
+            Self::Complete(file) => Some(&file.manifest.files),
             Self::Incomplete { kept, .. } => Some(kept),
         }
     }
@@ -82,7 +89,10 @@ impl EarlierSave {
     /// Returns what a save must assume if the lookup fails. The cache may still serve the `manifest`.
     pub fn unknown(keeps_files: bool, manifest: Option<&[u8]>) -> Self {
         let folder = match manifest.map(StoredManifest::parse) {
-            Some(Some(manifest)) => Folder::Complete(manifest, BTreeMap::new()),
+            Some(Some(manifest)) => Folder::Complete(ManifestFile {
+                manifest,
+                metadata: BTreeMap::new(),
+            }),
             // It is only some file with that name.
             Some(None) => Folder::Absent,
             // A manifest that cannot be amended would lead readers to the old weights.
@@ -362,10 +372,14 @@ impl Stored<'_> {
                 let mut found = self.stat_all(unlisted.into_iter()).await?;
                 let is_complete = found.len() == count;
                 if let Some(file) = found.remove(MANIFEST) {
+                    let file = ManifestFile {
+                        manifest,
+                        metadata: file.metadata,
+                    };
                     if is_complete {
-                        return Ok(Folder::Complete(manifest, file.metadata));
+                        return Ok(Folder::Complete(file));
                     }
-                    incomplete = Some((manifest, file.metadata));
+                    incomplete = Some(file);
                 }
                 names.push(MANIFEST.to_owned());
             }

@@ -89,14 +89,14 @@ impl ModelSave {
                 contents: Vec::new(),
                 metadata: BTreeMap::new(),
             }),
-            Folder::Complete(manifest, metadata)
+            Folder::Complete(file)
             | Folder::Incomplete {
-                manifest: Some((manifest, metadata)),
+                manifest: Some(file),
                 ..
             } => Some(Change::Put {
                 path: self.path(MANIFEST),
-                contents: self.manifest_during(manifest, earlier).encode(),
-                metadata: metadata.clone(),
+                contents: self.manifest_during(&file.manifest, earlier).encode(),
+                metadata: file.metadata.clone(),
             }),
             // It has a guard already, or the lookup has failed.
             Folder::Incomplete { manifest: None, .. } => None,
@@ -149,15 +149,15 @@ impl ModelSave {
             }
             Folder::Absent => {}
             // A step of `Trainer` stays in its run, with the new weights.
-            Folder::Complete(manifest, metadata) => {
+            Folder::Complete(file) => {
                 let mut weights = BTreeSet::from_iter(weight_map.values().cloned());
                 weights.insert(INDEX.to_owned());
-                let manifest = self.manifest_during(manifest, earlier);
+                let manifest = self.manifest_during(&file.manifest, earlier);
                 let amended = manifest.amended(&earlier.replaced, &weights);
                 changes.extend(amended.map(|contents| Change::Put {
                     path: self.path(MANIFEST),
                     contents,
-                    metadata: metadata.clone(),
+                    metadata: file.metadata.clone(),
                 }));
             }
             // Readers would refuse the new model for its sake.
