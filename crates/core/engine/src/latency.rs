@@ -31,6 +31,9 @@ const REFRESH: usize = 32;
 /// How long a member is avoided after a late reply.
 const AVOIDANCE: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
 
+/// How long a late reply is remembered after the avoidance. Only the leader learns that a member has left.
+const REMEMBER_LATENESS: Duration = Duration::from_mins(10);
+
 /// The read latencies observed by a process.
 #[derive(Debug)]
 pub struct LatencyTracker(Mutex<LatencyState>);
@@ -108,6 +111,11 @@ impl LatencyTracker {
     /// Records that a unit from `member` did not arrive within the hedge delay.
     pub fn was_late(&self, member: MemberId, now: Instant) {
         let mut state = self.0.lock();
+        if !state.late.contains_key(&member) {
+            state
+                .late
+                .retain(|_, it| now < it.ejected_until + REMEMBER_LATENESS);
+        }
         let lateness = state.late.entry(member).or_insert(Lateness {
             ejected_until: now,
             avoidance: AVOIDANCE,
@@ -156,6 +164,15 @@ mod tests {
             latencies.was_late(MEMBER, now);
         }
         assert!(!latencies.is_slow(MEMBER, now + AVOIDANCE.first()));
+    }
+
+    #[test]
+    fn members_that_never_reply_again_are_forgotten() {
+        let (latencies, start) = (LatencyTracker::default(), Instant::now());
+        for number in 0..100 {
+            latencies.was_late(MemberId(number), start + REMEMBER_LATENESS * number);
+        }
+        assert_eq!(latencies.0.lock().late.len(), 2);
     }
 
     #[test]
