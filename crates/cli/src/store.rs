@@ -216,6 +216,23 @@ impl Store<'_> {
         }
     }
 
+    /// Waits until the origin has all writes so far under `prefix`. Returns `false` if writes there reach no origin.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Bucket::flush`].
+    pub async fn flush(self, prefix: &Key) -> Result<bool> {
+        let Self::Buckets(client) = self else {
+            return Ok(false);
+        };
+        let (bucket, prefix) = locate(client, prefix)?;
+        if bucket.writes_to_origin().await? != Some(true) {
+            return Ok(false);
+        }
+        bucket.flush(&prefix).await?;
+        Ok(true)
+    }
+
     /// Returns how many of `keys` do not exist.
     ///
     /// # Errors

@@ -149,6 +149,19 @@ class Flush(ScriptedCase):
         with self.assertRaisesRegex(ClientError, "not on Sundays"):
             self.put("a")
 
+    def test_failed_write_does_not_count_as_stored(self) -> None:
+        self.start(",flush-wait=1s", hosts="aaa")
+        directory = self.sandbox.directory()
+        (directory / "a").write_bytes(b"small")
+        self.hold_writes()
+        with self.fails("SlowDown"):
+            self.put("run/a")
+        upload = f"put s3://ckpt/run {directory} --nx"
+        self.assertIn("that --nx has skipped", self.command(f"{upload} --timeout 2s", succeeds=False))
+        self.rules.clear()
+        self.command(upload)
+        self.assert_origin_has({"run/a": b"small"})
+
     def test_form_of_conditions_is_remembered(self) -> None:
         self.origin.put("a", b"old")
         self.start()

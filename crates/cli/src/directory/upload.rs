@@ -120,8 +120,12 @@ impl DirectoryUpload<'_> {
         }
         progress.set_files(files.len(), files.len());
 
-        let UploadOptions { ttl, xx, .. } = self.options;
-        let skipped = self.report_skipped(skipped.into_inner(), &progress);
+        let UploadOptions { ttl, nx, xx } = self.options;
+        let skipped = skipped.into_inner();
+        if nx && !skipped.is_empty() {
+            self.confirm_skipped(store, &skipped).await?;
+        }
+        let skipped = self.report_skipped(skipped, &progress);
         // In a directory larger than the cache, later files evict earlier ones and no put fails.
         let never_stored = if xx { skipped } else { 0 };
         let evictable = if self.may_be_evicted { &files[..] } else { &[] };
@@ -147,6 +151,26 @@ impl DirectoryUpload<'_> {
             // A skipped file may be a part of the model, which has then not been replaced.
             _ => cleanup.run(Deletion::Nothing).await,
         }
+    }
+
+    /// Checks that the origin gets the files `names`, which `--nx` has skipped. A write-back bucket also shows the file of
+    /// a write that has failed, and may drop it later.
+    async fn confirm_skipped(&self, store: Store<'_>, names: &[String]) -> Result<()> {
+        let flushing = store.flush(self.prefix).await;
+        if !flushing
+            .context("cannot confirm that the origin has the files that --nx has skipped")?
+        {
+            return Ok(());
+        }
+        let key = |name: &String| Key::from_bytes([self.prefix.as_ref(), name.as_bytes()].concat());
+        let keys = Vec::from_iter(names.iter().map(key));
+        let missing = with_retries(async || store.count_missing(&keys).await).await?;
+        ensure!(
+            missing == 0,
+            "the origin lacks {} that --nx has skipped: repeat the upload",
+            human::count(missing, "file")
+        );
+        Ok(())
     }
 
     /// Reports the files `names` that `--nx` or `--xx` has skipped, and returns their number.
