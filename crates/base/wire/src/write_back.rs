@@ -215,7 +215,8 @@ pub enum BacklogReply {
     Declined,
     /// The key is claimed.
     Held(Hold),
-    /// The delete has this version, or its condition has failed.
+    /// The delete has this version, or its condition has failed. If an unflushed delete is why it has failed, this is the
+    /// version of that one.
     Deleted(Option<Version>),
     /// This many writes were given up.
     Abandoned(u64),

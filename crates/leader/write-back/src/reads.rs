@@ -7,7 +7,7 @@ use infinicache_engine::Error;
 use infinicache_host::fail_point;
 use infinicache_objects::{Object, ObjectRef, Objects};
 use infinicache_read_through::OriginSource;
-use infinicache_wire::pages::Offsets;
+use infinicache_wire::{Version, pages::Offsets};
 
 use crate::{
     backlog::{
@@ -148,6 +148,14 @@ impl WriteBack {
     /// just vanished has no value, so use this only where that means no more than that nothing is cached.
     pub fn unflushed(&self, key: &[u8]) -> Option<Option<ObjectRef>> {
         self.read_unflushed(key).unwrap_or(Some(None))
+    }
+
+    /// Returns the version of the delete in the backlog that hides a stored key, if there is one.
+    pub(crate) fn unflushed_delete(&self, key: &[u8]) -> Option<Version> {
+        let backlog = self.shared.backlogs.of(key)?;
+        let queue = backlog.queue();
+        let entry = self.visible_entry(&queue, queue.latest(key)?)?;
+        entry.key.is_delete.then_some(entry.key.version)
     }
 
     /// Like [`Objects::peek`], but prefers an unflushed write.

@@ -4,7 +4,7 @@ use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use bytes::Bytes;
 use infinicache_engine::{CommitOutcome, Error, Pool, WriteOptions};
-use infinicache_host::{boxed, clock};
+use infinicache_host::{boxed, clock, fail_point};
 use infinicache_objects::{
     Database, Extent, InternalKey, Namespace, ObjectRef, Objects, Slice, belongs_to_origin,
     bucket_of,
@@ -239,9 +239,13 @@ impl WriteBack {
             ..WriteOptions::default()
         };
         let held = self.lock(std::slice::from_ref(&change.owner)).await;
-        self.append_if(held, change, &options)
-            .await
-            .map(BacklogReply::Deleted)
+        let version = self.append_if(held, change, &options).await?;
+        // The client may be repeating a delete that has not been acknowledged.
+        let earlier = || {
+            self.unflushed_delete(key)
+                .filter(|_| !fail_point("repeated_delete_waits_for_flush"))
+        };
+        Ok(BacklogReply::Deleted(version.or_else(earlier)))
     }
 
     /// Commits `change`, unless its object in the backlog or else at the origin fails `options`.

@@ -1,6 +1,6 @@
 //! Simulated clients. Each sends one command at a time to the proxy that it is connected to.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use infinicache_client::{Client, ErrorKind, PutOptions};
 use infinicache_host::simulation::{Process, range};
@@ -18,7 +18,9 @@ use crate::{
     history::{Completion, Invocation, now},
     mirror,
     redis::Redis,
-    s3, successor,
+    s3,
+    scenario::Directed,
+    successor,
     swarm::{CommandKind, Theme},
     values::{bytes_of, id_of, value_id},
     world::{Run, World, client_address},
@@ -287,7 +289,7 @@ async fn over_redis(
             redis.ask(&words).await
         }
         Invocation::Replace { .. } => unreachable!("only S3 clients send this"),
-        Invocation::Delete { .. } => redis.ask(&[b"DEL", key]).await,
+        Invocation::Delete { .. } => delete(world, redis, key).await,
         Invocation::Expire { after, .. } => {
             let after = if after == 0 { NEVER } else { after }.to_string();
             redis.ask(&[b"PEXPIRE", key, after.as_bytes()]).await
@@ -302,13 +304,36 @@ async fn over_redis(
         (BytesFrame::BulkString(value), Invocation::Get { .. }) => {
             Completion::Value(id_of(&value)?)
         }
-        (BytesFrame::Null, Invocation::Get { .. }) => Completion::Absent,
+        (BytesFrame::Null, Invocation::Get { .. } | Invocation::Delete { .. }) => {
+            Completion::Absent
+        }
+        (BytesFrame::BulkString(_), Invocation::Delete { .. }) => Completion::Done,
+        (BytesFrame::SimpleString(_), Invocation::Delete { .. }) => Completion::Deleted,
         (BytesFrame::Null, Invocation::Set { .. }) => Completion::Refused,
         (BytesFrame::SimpleString(_), Invocation::Set { .. }) => Completion::Done,
         (BytesFrame::Integer(0), _) => Completion::Absent,
         (BytesFrame::Integer(1), _) => Completion::Done,
         (reply, _) => return Err(format!("unexpected reply to {command:?}: {reply:?}")),
     })
+}
+
+/// Sends one of the commands that delete `key`.
+async fn delete(world: &World, redis: &mut Redis, key: &[u8]) -> io::Result<BytesFrame> {
+    let form = match world.directed {
+        None => range(0, 8),
+        // It has no other keys, so it can flush too.
+        Some(Directed::RetriedChange) => range(4, 10),
+        Some(_) => 0,
+    };
+    let words: &[&[u8]] = match form {
+        0..5 => &[b"DEL", key],
+        5 => &[b"GETDEL", key],
+        6 => &[b"GETEX", key, b"PXAT", b"1"],
+        7 => &[b"PEXPIRE", key, b"0"],
+        8 => &[b"FLUSHDB"],
+        _ => &[b"FLUSHDB", b"ASYNC"],
+    };
+    redis.ask(words).await
 }
 
 /// Sets a value under a private key, then renames or copies it to the target key. For the target

@@ -270,6 +270,9 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::DoubtfulOverwrite => {
             hosts::play(world, write_back::doubtful_overwrite(world.clone())).await;
         }
+        Directed::RetriedDeleteAtOrigin => {
+            hosts::play(world, write_back::retried_delete(world.clone())).await;
+        }
         Directed::ReplacedSource => {
             hosts::play(world, write_back::replaced_source(world.clone())).await;
         }
@@ -313,7 +316,7 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::FullStore => store::full_store(world).await,
         Directed::ConditionalWrites => gateway::conditional_writes(world).await,
         Directed::InterruptedDelete => gateway::interrupted_delete(world).await,
-        Directed::RetriedDelete => gateway::retried_delete(world).await,
+        Directed::RetriedChange => gateway::retried_change(world).await,
         Directed::Multipart => uploads::multipart(world).await,
         Directed::EndedUpload => uploads::ended_upload(world).await,
         Directed::NarrowUpload => uploads::narrow_upload(world).await,

@@ -29,7 +29,7 @@ pub const RULES: &[Rule] = &[
     ),
     rule(
         "absent_key_is_cleared",
-        Directed::RetriedDelete,
+        Directed::RetriedChange,
         "a conditional delete of an absent key is acknowledged only once no removed value can be recovered",
     ),
     rule(
@@ -106,6 +106,11 @@ pub const RULES: &[Rule] = &[
         "completion_ends_upload",
         Directed::EndedUpload,
         "a new leader that recovers a completed object drops its upload and the parts",
+    ),
+    rule(
+        "completion_waits_for_old_value",
+        Directed::RetriedChange,
+        "a completion that has failed counts as done only once the replaced object cannot be recovered",
     ),
     rule(
         "conditions_hold_at_commit",
@@ -301,6 +306,11 @@ pub const RULES: &[Rule] = &[
         "flush_waits_for_claims",
         Directed::LateWrite,
         "a write is flushed only after the earlier claims on its key have ended",
+    ),
+    rule(
+        "flush_waits_for_earlier_deletes",
+        Directed::RetriedChange,
+        "FLUSHDB is acknowledged only once the values of failed deletes cannot be recovered",
     ),
     rule(
         "flushes_are_conditional",
@@ -603,6 +613,11 @@ pub const RULES: &[Rule] = &[
         "a value is removed from the nodes only after its backup is durable in the log",
     ),
     rule(
+        "past_expiry_clears_absent_key",
+        Directed::RetriedChange,
+        "a past expiry of an absent key is acknowledged only once no removed value can be recovered",
+    ),
+    rule(
         "pre_vote",
         Directed::UnheardLeader,
         "a proxy starts an election only if the members report that they have no live leader",
@@ -711,6 +726,11 @@ pub const RULES: &[Rule] = &[
         "repair_if_current",
         Directed::DeletedInRepair,
         "a repair checks that the value is still current before it completes a chunk",
+    ),
+    rule(
+        "repeated_delete_waits_for_flush",
+        Directed::RetriedDeleteAtOrigin,
+        "a conditional delete waits for an earlier delete of its key that must go through",
     ),
     rule(
         "replay_confirmed",

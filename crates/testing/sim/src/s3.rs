@@ -92,7 +92,7 @@ async fn delete(world: &World, gateway: SocketAddr, key: u8) -> Result<Completio
     // No object has this ETag, so only the delete of an absent key succeeds.
     if world
         .directed
-        .is_none_or(|it| it == Directed::RetriedDelete)
+        .is_none_or(|it| it == Directed::RetriedChange)
         && chance(25)
     {
         let request = Request::new("DELETE", &name(key)).header("if-match", "\"0\"");

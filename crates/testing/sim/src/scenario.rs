@@ -437,6 +437,8 @@ pub enum Directed {
     FrozenWorker,
     /// The flush of an overwrite gets no reply, and has no effect.
     DoubtfulOverwrite,
+    /// A client repeats a conditional delete that has to reach the origin, which refuses it.
+    RetriedDeleteAtOrigin,
     /// The source of an unflushed copy is replaced at the origin.
     ReplacedSource,
     /// More nodes die than an unflushed object has parity.
@@ -480,8 +482,8 @@ pub enum Directed {
     /// The leader is killed during an S3 delete, and the key is created again before the gateway
     /// notices.
     InterruptedDelete,
-    /// A client repeats a delete that has failed, with or without a condition.
-    RetriedDelete,
+    /// A client repeats a delete or an overwrite that has failed, in any of its forms.
+    RetriedChange,
     /// The leader and a node are killed between the steps of a multipart upload.
     Multipart,
     /// The leader is killed during a completion, before it has deleted the upload.
@@ -598,6 +600,7 @@ impl Directed {
         Self::InterruptedGroup,
         Self::FrozenWorker,
         Self::DoubtfulOverwrite,
+        Self::RetriedDeleteAtOrigin,
         Self::ReplacedSource,
         Self::LostBacklog,
         Self::LostAfterFlush,
@@ -619,7 +622,7 @@ impl Directed {
         Self::FullStore,
         Self::ConditionalWrites,
         Self::InterruptedDelete,
-        Self::RetriedDelete,
+        Self::RetriedChange,
         Self::Multipart,
         Self::EndedUpload,
         Self::NarrowUpload,
@@ -646,6 +649,7 @@ impl Directed {
                 | Self::InterruptedGroup
                 | Self::FrozenWorker
                 | Self::DoubtfulOverwrite
+                | Self::RetriedDeleteAtOrigin
                 | Self::ReplacedSource
                 | Self::LostBacklog
                 | Self::LostAfterFlush
@@ -678,7 +682,7 @@ impl Directed {
                 | Self::DeadHost
                 | Self::NoQuorum
                 | Self::InterruptedDelete
-                | Self::RetriedDelete
+                | Self::RetriedChange
                 | Self::Multipart
                 | Self::EndedUpload
                 | Self::LostExtent
@@ -788,6 +792,7 @@ impl Directed {
             | Self::InterruptedGroup
             | Self::FrozenWorker
             | Self::DoubtfulOverwrite
+            | Self::RetriedDeleteAtOrigin
             | Self::ReplacedSource
             | Self::FullBacklog
             | Self::LapsedClaim

@@ -59,6 +59,16 @@ impl LeaderClient {
         Ok(deleted > 0)
     }
 
+    /// Waits until no replaced or deleted value of `key` can be recovered.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request does, or if nodes may still have such a value.
+    pub async fn until_cleared(&self, key: &Bytes) -> Result<(), Error> {
+        // No value has this version.
+        self.delete_version(key, Version::default()).await.map(drop)
+    }
+
     /// Drops the routes of a write that sends no more units, and returns its connection guard.
     pub(crate) fn finish_sending(&self, write: WriteId) -> Option<Owner> {
         self.shared.writes.lock().remove(&write)?.owner

@@ -142,8 +142,8 @@ impl Keyspace {
         Ok(self.objects.commit(write, size, options).await?.into())
     }
 
-    /// Deletes `key` if it has `version`, and returns whether it did. An absent key is deleted too, so that no removed
-    /// value of it can return.
+    /// Deletes `key` if it has `version`, and returns whether it did. In either case, no value that was removed or
+    /// replaced earlier can return.
     pub async fn delete_version(&self, key: &Bytes, version: Version) -> Result<bool, Error> {
         let held = self.hold(std::slice::from_ref(key)).await;
         let stored = self.keys.encode(key);
@@ -151,7 +151,7 @@ impl Keyspace {
         if current == Some(version) || current.is_none() && !fail_point("absent_key_is_cleared") {
             return held.delete(key).await;
         }
-        self.objects.until_logged(&stored).await?;
+        self.objects.until_cleared(&stored).await?;
         // A newer leader may have that version.
         self.objects.confirm_lease().await.map(|()| false)
     }

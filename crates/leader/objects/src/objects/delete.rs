@@ -436,10 +436,15 @@ impl Deletes {
             .await
     }
 
-    /// Like [`Self::until_cleared`], for every key that currently has tombstones.
-    pub(super) async fn until_all_cleared(&self) -> Result<(), Error> {
+    /// Like [`Self::until_cleared`], for every key that currently has tombstones and `matches`.
+    pub(super) async fn until_all_cleared(
+        &self,
+        matches: impl Fn(&[u8]) -> bool,
+    ) -> Result<(), Error> {
         for key in self.metadata.tombstones.keys() {
-            self.until_cleared(&key).await?;
+            if matches(&key) {
+                self.until_cleared(&key).await?;
+            }
         }
         Ok(())
     }

@@ -42,6 +42,7 @@ impl Objects {
         self.shared.metadata.owners.on_delete(Deleted::Scope(scope));
         self.delete_all(prefix, |object| scope.contains(object.key()))
             .await?;
+        self.until_earlier_deletes_end(scope).await?;
         self.confirm_flush().await
     }
 
@@ -76,6 +77,7 @@ impl Objects {
             debug!(%error, "cannot store the flush marker; deleting the values now");
             self.delete_all(prefix, |object| catalog.is_flushed(object))
                 .await?;
+            self.until_earlier_deletes_end(scope).await?;
         }
         // A read-modify-write may have read its key before the flush, and write it afterwards.
         let locked = locked.iter().filter(|key| flush.scope.contains(key));
@@ -105,7 +107,7 @@ impl Objects {
                 return Ok(());
             }
             // Some may have been evicted instead, which does not wait for the nodes.
-            self.shared.deletes.until_all_cleared().await?;
+            self.shared.deletes.until_all_cleared(|_| true).await?;
             self.confirm_flush().await?;
         }
         for flush in flushes {
@@ -113,6 +115,23 @@ impl Objects {
             catalog.end_flush(&flush);
         }
         Ok(())
+    }
+
+    /// Waits until the values in `scope` that others have removed from the catalog cannot be recovered.
+    async fn until_earlier_deletes_end(&self, scope: &FlushScope) -> Result<(), Error> {
+        if fail_point("flush_waits_for_earlier_deletes") {
+            return Ok(());
+        }
+        let metadata = &self.shared.metadata;
+        // A delete that has just begun has only its key's lock. Transactions that waited for those could deadlock.
+        if !self.held.has_any() {
+            let mut locked = metadata.key_locks.locked();
+            locked.retain(|key| scope.contains(key));
+            let locked = locked.iter().map(|key| Bytes::copy_from_slice(key));
+            self.delete_batch(locked.collect(), |_| false).await?;
+        }
+        let is_in_scope = |key: &[u8]| scope.contains(key);
+        self.shared.deletes.until_all_cleared(is_in_scope).await
     }
 
     async fn store_marker(&self, flush: &Flush) -> Result<(), Error> {

@@ -5,6 +5,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
+use infinicache_host::fail_point;
 use infinicache_http::{ByteStream, Response, Store, etag_matches};
 use infinicache_wire::{copied_from::CopiedRange, listing::ListEntry};
 use md5::{Digest, Md5};
@@ -103,6 +104,13 @@ async fn completed(call: &Call) -> Result<Option<Digests>> {
     let is_completed = object.attribute(UPLOAD_ID) == call.target.query.get("uploadId");
     if is_completed && write_back::is_unflushed(&object) {
         write_back::until_safe(call, &call.stored_key(), object.version()).await?;
+    } else if is_completed
+        && call.bucket.mode == WriteMode::CacheOnly
+        && !fail_point("completion_waits_for_old_value")
+    {
+        // The completion may have failed to delete the object that it replaced.
+        let leader = call.services.objects.leader();
+        leader.until_cleared(&call.stored_key()).await?;
     }
     Ok(is_completed.then(|| Digests {
         etag: metadata::etag(attributes, object.version()),

@@ -3,7 +3,6 @@
 use futures_util::{FutureExt, StreamExt, stream};
 use http::StatusCode;
 use infinicache_http::{ByteStream, Response, etag_matches};
-use infinicache_wire::Version;
 
 use crate::{
     call::Call,
@@ -42,16 +41,18 @@ async fn delete(call: &Call, key: &str, if_match: Option<&str>) -> Result<()> {
         (Destination::Cache, None | Some("*")) => return Ok(store.delete(&[stored_key]).await?),
         (_, Some(wanted)) => wanted,
     };
-    let Some(object) = call.services.find(&call.bucket, key, 0..0).await? else {
-        // An earlier attempt may have removed the object only from the catalog. No object has this version.
+    let find = || call.services.find(&call.bucket, key, 0..0);
+    let mut found = find().await?;
+    // An earlier attempt may have hidden the object, and then failed.
+    if found.is_none() {
         if matches!(destination, Destination::Cache) {
-            let leader = store.leader();
-            leader
-                .delete_version(&stored_key, Version::default())
-                .await?;
+            store.leader().until_cleared(&stored_key).await?;
+        } else if !write_back::until_deleted(call, &stored_key).await? {
+            // The backlog may have just dropped that attempt.
+            found = find().await?;
         }
-        return Ok(());
-    };
+    }
+    let Some(object) = found else { return Ok(()) };
     let version = object.version();
     let is_deleted = etag_matches(wanted, &metadata::etag(object.attributes(), version))
         && if matches!(destination, Destination::Backlog(_)) {

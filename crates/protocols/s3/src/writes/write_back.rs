@@ -282,6 +282,12 @@ pub(crate) async fn delete(call: &Call, key: &Bytes, version: Option<Version>) -
     }
 }
 
+/// Waits until the unflushed delete of a stored key may be acknowledged. Returns `false` if there is none.
+pub(crate) async fn until_deleted(call: &Call, key: &Bytes) -> Result<bool> {
+    // No object has this version.
+    delete(call, key, Some(Version::default())).await
+}
+
 pub(crate) fn is_unflushed(object: &Object) -> bool {
     object.attribute(UNFLUSHED).is_some()
 }

@@ -102,16 +102,21 @@ pub(super) async fn interrupted_delete(world: &Arc<World>) {
     ask(world, &next, GET).await;
 }
 
-/// A client repeats a delete, while a holder is partitioned and the view without it cannot be stored.
-pub(super) async fn retried_delete(world: &Arc<World>) {
+/// A client repeats a change, while a holder is partitioned and the view without it cannot be stored.
+pub(super) async fn retried_change(world: &Arc<World>) {
     let run = begin(world).await;
     ask_s3(world, &run, CREATE).await;
     let _unstored = Barrier::new(&run.process, "store_view");
     if let Some(silent) = holders(world, 0).first() {
         part(&run, silent);
     }
+    let kind = range(0, 3);
     for _ in 0..4 {
-        ask_s3(world, &run, DELETE).await;
+        match kind {
+            0 => ask(world, &run, DELETE).await,
+            1 => ask_s3(world, &run, DELETE).await,
+            _ => ask_s3(world, &run, set(0)).await,
+        };
     }
 }
 

@@ -17,7 +17,7 @@ use crate::{
     draw::{chance, one_of},
     history::BUCKET,
     platform::{self, kill_node, kill_proxy, leader_client, start_proxy},
-    s3::{self, Failure, Upload},
+    s3::{self, Failure, Request, Upload},
     scenario::Directed,
     swarm::{Size, Swarm},
     world::{Run, World},
@@ -37,6 +37,11 @@ pub(super) fn swarm(directed: Directed) -> Swarm {
         },
         Directed::LostBacklog | Directed::LostAfterFlush => of((5, 4, 1)),
         Directed::IdleBacklog => of((5, 1, 1)),
+        // Its changes go through, because they cannot survive the only host.
+        Directed::RetriedDeleteAtOrigin => Swarm {
+            hosts: "a",
+            ..of((3, 1, 2))
+        },
         _ => Swarm {
             hosts: one_of(&["abc", "a"]),
             ..of((3, 1, 2))
@@ -125,6 +130,30 @@ pub(super) async fn doubtful_overwrite(world: Arc<World>) -> Outcome {
     writer.until_flushed().await?;
     writer.origin().delays_next = true;
     writer.put("a", SMALL).await?;
+    writer.end().await
+}
+
+/// A delete that goes through must not be acknowledged before the origin has it, however often it is sent.
+pub(super) async fn retried_delete(world: Arc<World>) -> Outcome {
+    let mut writer = Writer::begin(&world, ",flush-wait=3s").await?;
+    writer.put("a", SMALL).await?;
+    writer.until_flushed().await?;
+    let head = writer.repeat(|at| Request::new("HEAD", "a").send(at));
+    let etag = head.await?.etag();
+    let delete = |at| {
+        Request::new("DELETE", "a")
+            .header("if-match", &etag)
+            .send(at)
+    };
+    writer.origin().refusal = Some(one_of(&[429, 500]));
+    writer.expect("a", None);
+    for _ in 0..3 {
+        if delete(writer.leader().s3()).await.is_ok() {
+            return Err("a delete is acknowledged before the origin has it".into());
+        }
+    }
+    writer.origin().refusal = None;
+    writer.repeat(delete).await?;
     writer.end().await
 }
 

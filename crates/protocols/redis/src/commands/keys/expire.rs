@@ -11,6 +11,7 @@
 
 use bytes::Bytes;
 use infinicache_cache::Keyspace;
+use infinicache_host::fail_point;
 use redis_protocol::resp2::types::BytesFrame;
 
 use crate::{
@@ -55,6 +56,10 @@ pub(crate) async fn run(
     let key = key(&args[1])?;
     let keyspace = keyspace.hold(std::slice::from_ref(key)).await;
     let found = keyspace.stat(key).await?;
+    if found.is_none() && at <= now && !fail_point("past_expiry_clears_absent_key") {
+        // Like `DEL`, this must keep an expired or deleted value from returning after a failover.
+        keyspace.delete(key).await?;
+    }
     let allowed = found.is_some_and(|found| options.allow(found.expires_at, at));
     let set = match allowed {
         true if at > now => keyspace.schedule_expiry(key, at).await?,

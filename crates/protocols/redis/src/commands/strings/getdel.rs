@@ -48,6 +48,13 @@ pub(crate) async fn get_and_expire(
     let (key, change) = (key(&args[1])?, parse(&args[2..])?);
     let held = keyspace.hold(std::slice::from_ref(key)).await;
     let Some(value) = held.find(key).await? else {
+        let now = held.now();
+        if let ExpiryChange::At(unit, since, number) = change
+            && positive_time(name, number, unit, since, now).is_ok_and(|at| at <= now)
+        {
+            // As in `GETDEL`.
+            held.delete(key).await?;
+        }
         return Ok(Outcome::absent(BytesFrame::Null));
     };
     let outcome = Outcome::found(keyspace, value).await?;
