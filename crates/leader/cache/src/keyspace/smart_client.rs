@@ -148,7 +148,11 @@ impl Keyspace {
         let held = self.hold(std::slice::from_ref(key)).await;
         let stored = self.keys.encode(key);
         let current = self.objects.peek(&stored).map(|it| it.value_version());
-        if current == Some(version) || current.is_none() && !fail_point("absent_key_is_cleared") {
+        if current.is_none() && fail_point("absent_key_is_cleared") {
+            return Ok(false);
+        }
+        // An expired value counts as absent, but may still be on the nodes.
+        if current.is_none_or(|current| current == version) {
             return held.delete(key).await;
         }
         self.objects.until_cleared(&stored).await?;
