@@ -162,8 +162,7 @@ impl DirectoryUpload<'_> {
         {
             return Ok(());
         }
-        let key = |name: &String| Key::from_bytes([self.prefix.as_ref(), name.as_bytes()].concat());
-        let keys = Vec::from_iter(names.iter().map(key));
+        let keys = Vec::from_iter(names.iter().map(|name| self.key_at(name.as_bytes())));
         let missing = with_retries(async || store.count_missing(&keys).await).await?;
         ensure!(
             missing == 0,
@@ -197,12 +196,11 @@ impl DirectoryUpload<'_> {
 
     /// Stores an empty value for each empty directory, as S3 tools do. Not every origin can have one.
     async fn store_markers(&self, store: Store<'_>) {
-        let key = |path: &Vec<u8>| Key::from_bytes([self.prefix.as_ref(), path].concat());
         let markers = Vec::from_iter(
             self.tree
                 .directories
                 .iter()
-                .map(|path| (key(path), Bytes::new())),
+                .map(|path| (self.key_at(path), Bytes::new())),
         );
         if markers.is_empty() || self.options.xx {
             return;
@@ -217,7 +215,7 @@ impl DirectoryUpload<'_> {
         {
             exit::notice(format_args!(
                 "cannot store the empty directory {}",
-                key(path)
+                self.key_at(path)
             ));
         }
     }
@@ -315,7 +313,12 @@ impl DirectoryUpload<'_> {
     }
 
     fn key(&self, file: &SourceFile) -> Key {
-        Key::from_bytes([self.prefix.as_ref(), file.relative.as_os_str().as_bytes()].concat())
+        self.key_at(file.relative.as_os_str().as_bytes())
+    }
+
+    /// Returns the key for a path within the directory.
+    fn key_at(&self, path: &[u8]) -> Key {
+        Key::from_bytes([self.prefix.as_ref(), path].concat())
     }
 }
 

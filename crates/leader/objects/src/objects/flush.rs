@@ -80,9 +80,7 @@ impl Objects {
             self.until_earlier_deletes_end(scope).await?;
         }
         // A read-modify-write may have read its key before the flush, and write it afterwards.
-        let locked = locked.iter().filter(|key| flush.scope.contains(key));
-        let locked = locked.map(|key| Bytes::copy_from_slice(key)).collect();
-        self.delete_batch(locked, |_| true).await?;
+        self.delete_batch(keys_in(scope, &locked), |_| true).await?;
         self.withdraw_flushed().await?;
         self.confirm_flush().await
     }
@@ -122,13 +120,10 @@ impl Objects {
         if fail_point("flush_waits_for_earlier_deletes") {
             return Ok(());
         }
-        let metadata = &self.shared.metadata;
         // A delete that has just begun has only its key's lock. Transactions that waited for those could deadlock.
         if !self.held.has_any() {
-            let mut locked = metadata.key_locks.locked();
-            locked.retain(|key| scope.contains(key));
-            let locked = locked.iter().map(|key| Bytes::copy_from_slice(key));
-            self.delete_batch(locked.collect(), |_| false).await?;
+            let locked = keys_in(scope, &self.shared.metadata.key_locks.locked());
+            self.delete_batch(locked, |_| false).await?;
         }
         let is_in_scope = |key: &[u8]| scope.contains(key);
         self.shared.deletes.until_all_cleared(is_in_scope).await
@@ -217,4 +212,10 @@ impl Objects {
         }
         self.shared.quorum.confirm_lease().await
     }
+}
+
+/// Returns those of `keys` that are in `scope`.
+fn keys_in(scope: &FlushScope, keys: &[Arc<[u8]>]) -> Vec<Bytes> {
+    let keys = keys.iter().filter(|key| scope.contains(key));
+    keys.map(|key| Bytes::copy_from_slice(key)).collect()
 }
