@@ -25,7 +25,7 @@ pub struct LeaderLease<M> {
     duration: Duration,
     /// For each member, the send time of the latest request that it replied to.
     last_ack: BTreeMap<M, Instant>,
-    /// True if a member was lost and no member has replied to a ping since.
+    /// True if a member was lost and no member has replied to a ping in time since.
     isolated: bool,
 }
 
@@ -40,10 +40,12 @@ impl<M: Copy + Ord> LeaderLease<M> {
     }
 
     /// Records that `member` replied to a ping sent at `sent`.
-    pub fn record_ping(&mut self, member: M, sent: Instant) {
+    ///
+    /// A reply that is read after a pause does not end isolation: the member may have followed another leader since.
+    pub fn record_ping(&mut self, member: M, sent: Instant, now: Instant) {
         let last = self.last_ack.entry(member).or_insert(sent);
         *last = sent.max(*last);
-        self.isolated = false;
+        self.isolated &= !self.is_follower(member, now);
     }
 
     /// Records that a known member replied to another request sent at `sent`. This shows that it
@@ -123,13 +125,13 @@ mod tests {
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut lease = LeaderLease::new(DURATION);
         for member in 0..5 {
-            lease.record_ping(member, at(member));
+            lease.record_ping(member, at(member), at(member));
         }
         assert_eq!(
             lease.status(&[0, 1, 2, 3, 4]),
             LeaseStatus::Until(at(2) + RELIED)
         );
-        lease.record_ping(0, at(7));
+        lease.record_ping(0, at(7), at(7));
         assert_eq!(
             lease.status(&[0, 1, 2, 3, 4]),
             LeaseStatus::Until(at(3) + RELIED)
@@ -151,15 +153,26 @@ mod tests {
     fn isolated_leader_has_no_lease_until_a_reply() {
         let start = Instant::now();
         let mut lease = LeaderLease::new(DURATION);
-        lease.record_ping(1, start);
+        lease.record_ping(1, start, start);
         lease.forget(1);
         assert_eq!(lease.status(&[]), LeaseStatus::NotNeeded, "graceful exit");
-        lease.record_ping(2, start);
+        lease.record_ping(2, start, start);
         lease.lost(2);
         assert_eq!(lease.status(&[]), LeaseStatus::None);
-        lease.record_ping(3, start);
+        lease.record_ping(3, start, start);
         assert_eq!(lease.status(&[3]), LeaseStatus::Until(start + RELIED));
         lease.forget(3);
+        assert_eq!(lease.status(&[]), LeaseStatus::NotNeeded);
+    }
+
+    #[test]
+    fn reply_from_before_a_pause_does_not_end_isolation() {
+        let start = Instant::now();
+        let mut lease = LeaderLease::new(DURATION);
+        lease.lost(1);
+        lease.record_ping(2, start, start + RELIED);
+        assert_eq!(lease.status(&[]), LeaseStatus::None);
+        lease.record_ping(2, start + RELIED, start + RELIED);
         assert_eq!(lease.status(&[]), LeaseStatus::NotNeeded);
     }
 
@@ -168,7 +181,7 @@ mod tests {
         let start = Instant::now();
         let mut lease = LeaderLease::new(DURATION);
         assert!(!lease.is_follower(1, start));
-        lease.record_ping(1, start);
+        lease.record_ping(1, start, start);
         assert!(lease.is_follower(1, start) && !lease.is_follower(1, start + RELIED));
     }
 
@@ -176,7 +189,7 @@ mod tests {
     fn renewal_applies_only_to_known_members() {
         let start = Instant::now();
         let mut lease = LeaderLease::new(DURATION);
-        lease.record_ping(1, start);
+        lease.record_ping(1, start, start);
         lease.renewed(1, start + DURATION);
         lease.renewed(2, start);
         let until = start + DURATION + RELIED;
@@ -191,7 +204,7 @@ mod tests {
     fn members_that_never_replied_grant_no_lease() {
         let start = Instant::now();
         let mut lease = LeaderLease::new(DURATION);
-        lease.record_ping(1, start);
+        lease.record_ping(1, start, start);
         assert_eq!(lease.status(&[1, 2, 3]), LeaseStatus::None);
     }
 
@@ -199,8 +212,8 @@ mod tests {
     fn reordered_reply_does_not_shorten_lease() {
         let start = Instant::now();
         let mut lease = LeaderLease::new(DURATION);
-        lease.record_ping(1, start + DURATION);
-        lease.record_ping(1, start);
+        lease.record_ping(1, start + DURATION, start + DURATION);
+        lease.record_ping(1, start, start);
         assert_eq!(
             lease.status(&[1]),
             LeaseStatus::Until(start + DURATION + RELIED)

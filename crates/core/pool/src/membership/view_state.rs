@@ -169,7 +169,8 @@ impl ViewState {
     pub(super) fn add(&mut self, member: &Member, name: &str) {
         self.names.insert(member.instance, name.to_owned());
         self.instances.insert(member.id, member.instance);
-        self.lease.record_ping(member.instance, member.since);
+        self.lease
+            .record_ping(member.instance, member.since, clock::boottime());
         self.view.join(member.instance);
         self.view.classify(member.instance, member.class);
         self.update_host(member);
@@ -257,7 +258,8 @@ impl ViewState {
 
     /// Records a reply to a ping sent at `sent`. Returns whether to start reconciling the member.
     pub(super) fn record_ping_reply(&mut self, member: &Member, sent: Instant) -> bool {
-        self.lease.record_ping(member.instance, sent);
+        self.lease
+            .record_ping(member.instance, sent, clock::boottime());
         let is_known = self.instances.contains_key(&member.id);
         // Wait until its removal is committed: operations that rely on the removal may still be
         // acknowledged.
