@@ -349,11 +349,16 @@ impl ValueReader {
                 current
             }
         } else if self.found.located().record.is_none() {
-            retry.wait(error.into()).await?;
-            let current = self.locate(key).await?;
             // The origin does not have to wait for hung disks or nodes.
-            if current.located().has_origin && !self.has_moved(&current) && self.may_relay(&current)
-            {
+            let failed = match error {
+                Error::TimedOut(_) if self.may_use_origin(&self.found) => {
+                    ReadError::Transient(error)
+                }
+                error => error.into(),
+            };
+            retry.wait(failed).await?;
+            let current = self.locate(key).await?;
+            if self.may_use_origin(&current) && !self.has_moved(&current) {
                 current.relayed()
             } else {
                 current
@@ -379,6 +384,11 @@ impl ValueReader {
         self.found.located().record.is_none()
             && current.located().record.is_none()
             && self.leader_decides()
+    }
+
+    /// Returns whether the leader can relay `current` from an origin, and the last attempt has not asked it to.
+    fn may_use_origin(&self, current: &LocatedValue) -> bool {
+        current.located().has_origin && self.may_relay(current)
     }
 
     /// Returns whether the leader can read a value for others. That of release 0.1.0 cannot.
