@@ -150,7 +150,7 @@ fn play(scenario: &Scenario) -> Outcome {
                 Some(script) => directed::swarm(script),
             };
             let swarm = if scenario.has_classes {
-                swarm.with_classes()
+                swarm.with_classes(scenario.faults)
             } else if scenario.is_elastic {
                 swarm.elastic()
             } else if scenario.has_follower_uploads {

@@ -170,6 +170,14 @@ pub(crate) enum NodeFault {
     Replaced,
 }
 
+/// Returns a recovery deadline that outlasts every partition, if the faults must be within the tolerance.
+fn deadline_over_partitions(faults: Faults) -> &'static str {
+    match faults {
+        Faults::Within => "30s",
+        Faults::Often | Faults::Beyond => "9s",
+    }
+}
+
 impl Swarm {
     /// Creates the configuration of a directed scenario, which has no random faults. The tuple is
     /// (nodes, data chunks, parity chunks), and all values have the given `size`.
@@ -253,7 +261,7 @@ impl Swarm {
     }
 
     /// Adds disk nodes and their faults, and shrinks node memory so that values migrate.
-    pub(crate) fn with_classes(self) -> Self {
+    pub(crate) fn with_classes(self, faults: Faults) -> Self {
         let disks = range(self.parity as u64 + 2, 8) as usize;
         let node_memory = match self.theme {
             Theme::IdlePool => self.node_memory,
@@ -262,6 +270,8 @@ impl Swarm {
         Self {
             names: self.names + disks,
             disks,
+            // A new leader waits no longer for disks, however many are missing.
+            recovery_deadline: deadline_over_partitions(faults),
             strikes: self.strikes.with(FaultKind::Disks, one_of(&[0, 4, 20])),
             sizes: Weighted::new(&[(Size::Small, 4), (Size::Medium, 15), (Size::Large, 1)]),
             pause: self.pause.max(2_500),
@@ -313,10 +323,7 @@ impl Swarm {
         let shape = one_of(&[(2, 1, 1), (2, 1, 1), (4, 2, 2)]);
         Self {
             skew: one_of(&[0, 60_000, 600_000]),
-            recovery_deadline: match faults {
-                Faults::Within => "30s",
-                Faults::Often | Faults::Beyond => "9s",
-            },
+            recovery_deadline: deadline_over_partitions(faults),
             keys: range(1, 4) as u8,
             pace: 1_500,
             // A leader that starts empty with a slower clock lets values expire late.
