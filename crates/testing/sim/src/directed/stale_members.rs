@@ -140,6 +140,14 @@ pub(super) async fn empty_start(world: &Arc<World>) {
 pub(super) async fn stale_majority(world: &Arc<World>) {
     world.witness.make_reliable(20);
     let [leader, other] = begin_with_members(world).await;
+    // A node whose first wake has failed is no member yet.
+    for _ in 0..20 {
+        if holders(world, 1).len() == world.swarm.names {
+            break;
+        }
+        ask(world, &leader, set(1)).await;
+        until_healthy(world).await;
+    }
     let [current, stale @ ..] = &instances(world)[..] else {
         return;
     };
