@@ -84,10 +84,13 @@ impl Responders {
     /// propose to remove them. Accepting that proposal would discard their chunks.
     ///
     /// The witness has confirmed `min_view`, which therefore needed no quorum, and has replaced all views before it.
+    ///
+    /// A view without any members counts as none. The members that followed it needed no quorum of it, so only they
+    /// know of the later views, and every node must be asked.
     pub(super) fn view(&self, min_view: ViewId) -> Option<MembershipView> {
         let views = self.0.values().filter_map(|it| it.view.as_ref());
         let latest = views.reduce(|latest, it| if it.supersedes(latest) { it } else { latest })?;
-        if latest.id < min_view {
+        if latest.id < min_view || latest.members.is_empty() && latest.old_members.is_empty() {
             return None;
         }
         if latest.old_members.is_empty() || latest.id == min_view || self.may_be_committed(latest) {

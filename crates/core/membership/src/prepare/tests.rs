@@ -114,6 +114,20 @@ fn view_that_the_witness_confirmed_replaces_older_ones_without_a_quorum() {
 }
 
 #[test]
+fn view_without_members_does_not_end_the_search_for_later_ones() {
+    let (mut prepare, now) = prepare(&view(2, []), [13]);
+    assert!(matches!(prepare.status(now), PrepareStatus::Wait(_)));
+    reply(&mut prepare, 12, Some(&view(1, [12])), None, now);
+    assert_eq!(prepare.view(), None, "it has replaced the older views");
+    let later = view(3, 0..3);
+    for instance in 0..3 {
+        reply(&mut prepare, instance, Some(&later), None, now);
+    }
+    assert_eq!(prepare.view(), Some(later));
+    assert_eq!(prepare.status(now), PrepareStatus::Ready);
+}
+
+#[test]
 fn provably_uncommitted_proposal_is_ignored() {
     let old_members = view(1, 0..4);
     let proposal = MembershipView {
