@@ -109,6 +109,11 @@ pub trait Holders: Clone + Send + Sync + 'static {
         false
     }
 
+    /// Returns whether the chunks may be deleted during a read, because the value is replaced or moved.
+    fn may_be_freed(&self) -> bool {
+        false
+    }
+
     /// Removes a member as the holder of a chunk that turned out to be missing or corrupt.
     fn give_up(&self, _index: usize, _member: MemberId) {}
 }

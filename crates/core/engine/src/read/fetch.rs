@@ -28,6 +28,10 @@ use crate::{
 /// The total time allowed for fetching a stripe.
 const STRIPE_DEADLINE: Duration = Duration::from_secs(20);
 
+/// How long the other members may take once a chunk of a value that [may be freed](Holders::may_be_freed) is missing.
+/// The value has then probably been replaced, and locating it again is faster than waiting for a dead member.
+const OUTDATED_DEADLINE: Duration = Duration::from_secs(2);
+
 /// Fetches the `wanted` units of one stripe and returns them in that order.
 ///
 /// Each unit holds its share of `memory` until its last reference is dropped.
@@ -69,6 +73,8 @@ pub(super) struct Fetch<'a, P: Pool, F: Holders> {
     buffers: Vec<(usize, Lender<'a>)>,
     /// The number of units that may exist, but whose members are unreachable.
     unreachable: usize,
+    /// True if the value's location is probably outdated.
+    is_outdated: bool,
     deadline: Instant,
 }
 
@@ -98,6 +104,7 @@ impl<'a, P: Pool, F: Holders> Fetch<'a, P, F> {
             units: vec![Bytes::new(); code.width()],
             buffers: Vec::new(),
             unreachable: 0,
+            is_outdated: false,
             deadline: now + STRIPE_DEADLINE,
         }
     }
@@ -195,11 +202,19 @@ impl<'a, P: Pool, F: Holders> Fetch<'a, P, F> {
                 }
                 () = &mut timer => {
                     if alarm == self.deadline {
-                        return Err(Error::TimedOut("reading a stripe".into()));
+                        return Err(self.timeout_error());
                     }
                     self.hedge();
                 }
             }
+        }
+    }
+
+    fn timeout_error(&self) -> Error {
+        if self.is_outdated {
+            Error::Unreachable("the value's nodes, of which some lack its chunks".into())
+        } else {
+            Error::TimedOut("reading a stripe".into())
         }
     }
 
@@ -249,7 +264,13 @@ impl<'a, P: Pool, F: Holders> Fetch<'a, P, F> {
         let chunk = self.found.write().chunk(index);
         let (bytes, sealed) = match reply {
             Reply::Done { bytes, checksum } => (bytes, checksum),
-            Reply::NotFound => return self.discard_chunk(chunk, Incident::Missing),
+            Reply::NotFound => {
+                if self.found.may_be_freed() {
+                    self.is_outdated = true;
+                    self.deadline = self.deadline.min(clock::now() + OUTDATED_DEADLINE);
+                }
+                return self.discard_chunk(chunk, Incident::Missing);
+            }
             _ => {
                 self.unreachable += 1;
                 return self.plan.failed(index);

@@ -241,6 +241,23 @@ async fn two_frozen_nodes_are_tolerated_but_not_three() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn missing_chunks_end_the_wait_for_a_node_only_if_the_value_may_be_freed() {
+    let pool = FakePool::new("4+2", 0);
+    let value = value(stripe(4));
+    let mut found = put(&pool, "key", &value).await.unwrap();
+    pool.nodes()[..2].iter().for_each(|node| node.clear());
+    let delay = Duration::from_secs(5);
+    pool.nodes()[2].set(Behavior::Slow(delay));
+    assert_eq!(get(&pool, &found).await.unwrap(), value);
+
+    found.may_be_freed = true;
+    let begun = Instant::now();
+    let failed = get(&pool, &found).await;
+    assert!(matches!(failed, Err(Error::Unreachable(_))), "{failed:?}");
+    assert!(begun.elapsed() < delay, "{:?}", begun.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
 async fn read_succeeds_when_all_nodes_are_slow() {
     let pool = FakePool::new("4+2", 0);
     let value = value(4 * stripe(4));

@@ -160,6 +160,11 @@ impl Holders for LocatedValue {
         member.filter(|_| !self.inner.is_lost[index].load(Relaxed))
     }
 
+    fn may_be_freed(&self) -> bool {
+        // A longer value is kept by a read lease, which may be that of the value that lists it as an extent.
+        self.inner.geometry.stripes() == 1 && !self.has_read_lease()
+    }
+
     fn give_up(&self, index: usize, _member: MemberId) {
         self.inner.is_lost[index].store(true, Relaxed);
     }

@@ -56,6 +56,11 @@ impl FakeNode {
         self.0.lock().unwrap()
     }
 
+    /// Deletes all units, as after the value has been replaced.
+    pub fn clear(&self) {
+        self.state().units.clear();
+    }
+
     pub fn set(&self, mood: Behavior) {
         self.state().behavior = mood;
     }

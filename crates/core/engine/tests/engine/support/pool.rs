@@ -67,6 +67,7 @@ pub struct FakeFound {
     pub write: WriteId,
     pub geometry: Geometry,
     pub members: Vec<Option<MemberId>>,
+    pub may_be_freed: bool,
 }
 
 impl Holders for FakeFound {
@@ -80,6 +81,10 @@ impl Holders for FakeFound {
 
     fn holder(&self, index: usize) -> Option<MemberId> {
         self.members[index]
+    }
+
+    fn may_be_freed(&self) -> bool {
+        self.may_be_freed
     }
 }
 
@@ -379,6 +384,7 @@ impl Pool for FakePool {
             write,
             geometry,
             members,
+            may_be_freed: false,
         };
         let mut state = self.state();
         state.writes.remove(&write);
