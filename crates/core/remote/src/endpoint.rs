@@ -97,6 +97,20 @@ impl Endpoint {
         self.failover_wait.saturating_sub(clock::now() - began)
     }
 
+    /// Checks that an operation that started at `began` has a leader, or may still wait for one.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Unreachable`] if this process tracks the leader and knows of none, and the failover wait is over.
+    pub(crate) fn check_wait(&self, began: Instant) -> Result<(), Error> {
+        let tracked = self.tracked.as_ref();
+        let lacks_leader = tracked.is_some_and(|leader| leader.borrow().is_none());
+        if lacks_leader && self.remaining_wait(began).is_zero() {
+            return Err(no_leader());
+        }
+        Ok(())
+    }
+
     fn follows_leader(&self) -> bool {
         !self.failover_wait.is_zero()
     }
@@ -167,9 +181,7 @@ impl Endpoint {
         let leader = if let Some(mut tracked) = self.tracked.clone().filter(|_| is_replaced) {
             let known = clock::within(self.failover_wait, tracked.wait_for(Option::is_some)).await;
             let leader = known.and_then(Result::ok).flatten();
-            leader
-                .ok_or_else(|| Error::Unreachable("there is no leader".into()))?
-                .to_string()
+            leader.ok_or_else(no_leader)?.to_string()
         } else {
             let error = match proxy.open().await {
                 Ok(connection) => return Ok((None, connection)),
@@ -370,4 +382,8 @@ impl Endpoint {
         }
         *current = Arc::new(proxy);
     }
+}
+
+fn no_leader() -> Error {
+    Error::Unreachable("there is no leader".into())
 }

@@ -8,7 +8,12 @@
 //! If the bytes are not where the leader says, the leader is asked to read them. Only it can confirm the damage, drop
 //! the value, or turn to its origin or backup. So a miss is always the leader's answer, and never a reader's guess.
 
-use std::{io, ops::Range, sync::Arc, time::Duration};
+use std::{
+    io,
+    ops::Range,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use bytes::{Bytes, BytesMut};
 use infinicache_engine::{
@@ -173,6 +178,7 @@ impl ValueReader {
     pub async fn copy_next(&mut self, length: u64) -> Result<Bytes, ReadFailure> {
         let end = self.rest.start + length.min(self.remaining());
         self.end_attempt();
+        let began = clock::now();
         let mut retry = ReadRetry::default();
         while self.is_one_unit(end) {
             let unit = clock::within(self.timeout(), read_unit(&self.leader, &self.found)).await;
@@ -181,7 +187,7 @@ impl ValueReader {
                     self.rest.start = end;
                     return Ok(unit);
                 }
-                Err(error) => self.relocate(error, &mut retry).await?,
+                Err(error) => self.relocate(error, began, &mut retry).await?,
             }
         }
         let zeros = blank::bytes((end - self.rest.start) as usize);
@@ -208,6 +214,7 @@ impl ValueReader {
     /// If the buffer is too short.
     pub async fn read_into(mut self, buffer: &mut [u8]) -> Result<usize, ReadFailure> {
         let buffer = &mut buffer[..self.remaining() as usize];
+        let began = clock::now();
         let mut retry = ReadRetry::default();
         while self.found.located().record.is_none() {
             match read_into(
@@ -220,7 +227,7 @@ impl ValueReader {
             .await
             {
                 Ok(length) => return Ok(length),
-                Err(error) => self.relocate(error, &mut retry).await?,
+                Err(error) => self.relocate(error, began, &mut retry).await?,
             }
         }
         let mut length = 0;
@@ -236,6 +243,7 @@ impl ValueReader {
     /// Returns the next pieces, and reads nothing beyond `end` ahead.
     #[boxed]
     async fn next_before(&mut self, end: u64) -> Result<Vec<Bytes>, ReadFailure> {
+        let began = clock::now();
         let mut retry = ReadRetry::default();
         while self.rest.start < end {
             if self.attempt.is_none() {
@@ -250,7 +258,7 @@ impl ValueReader {
                     self.ahead.release_until(self.rest.start);
                     return Ok(pieces);
                 }
-                Err(error) => self.relocate(error, &mut retry).await?,
+                Err(error) => self.relocate(error, began, &mut retry).await?,
             }
         }
         Ok(Vec::new())
@@ -319,14 +327,21 @@ impl ValueReader {
             && geometry.unit_len(0, 0) as u64 == end
     }
 
-    /// Finds this version again after an attempt has failed with `error`.
+    /// Finds this version again after an attempt has failed with `error`. The caller has been waiting since `began`.
     #[boxed]
-    async fn relocate(&mut self, error: Error, retry: &mut ReadRetry) -> Result<(), ReadFailure> {
+    async fn relocate(
+        &mut self,
+        error: Error,
+        began: Instant,
+        retry: &mut ReadRetry,
+    ) -> Result<(), ReadFailure> {
         self.attempt = None;
         let Some(key) = self.key.clone() else {
             return Err(error.into());
         };
         self.leader.forget_lease(&key);
+        // The wait for silent nodes counts toward the failover wait, so that the two do not add up.
+        self.leader.control().endpoint().check_wait(began)?;
         let is_early = matches!(error, Error::TimedOut(_)) && self.timeout() < self.options.timeout;
         self.failures += 1;
         self.found = if is_early {
