@@ -109,8 +109,9 @@ impl Demotion {
             let has_only_small_values = fullest.is_some() && cold.is_none() && !may_move_small;
             drop(fullest);
             // Tolerate a few failures: a single node failure is enough to fail a round.
-            let works = !lower.is_empty() && backoff.failures() < 3 && !has_only_small_values;
-            pressure.set_wait_limit(if works {
+            let works = !lower.is_empty() && backoff.failures() < 3;
+            pressure.set_full_of_small_values(works && has_only_small_values);
+            pressure.set_wait_limit(if works && !has_only_small_values {
                 self.wait_limit
             } else {
                 Duration::ZERO

@@ -47,6 +47,7 @@ pub struct Pressure {
 struct PressureState {
     wait_limit: Duration,
     paused_until: Option<Instant>,
+    is_full_of_small_values: bool,
     /// When demotion last freed space.
     progressed_at: Option<Instant>,
     wanted: u64,
@@ -66,6 +67,16 @@ impl Pressure {
     /// Sets how long a write may wait. Initially, writes do not wait.
     pub fn set_wait_limit(&self, wait_limit: Duration) {
         self.state.lock().wait_limit = wait_limit;
+    }
+
+    /// Records whether the fullest member has only small values, for which the next class has no room.
+    pub fn set_full_of_small_values(&self, is_full: bool) {
+        self.state.lock().is_full_of_small_values = is_full;
+    }
+
+    /// Returns whether writes evict without waiting only because of small values. Large ones could still move.
+    pub(crate) fn is_full_of_small_values(&self) -> bool {
+        self.state.lock().is_full_of_small_values
     }
 
     /// Records that demotion has freed space, so that the waiting writes keep waiting.

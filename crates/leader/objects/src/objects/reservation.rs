@@ -161,7 +161,22 @@ impl Reservations {
             }
         };
         let (spared, full) = (Cell::new(0), LazyCell::new(|| self.full_members()));
+        // Demotion judges by the fullest member. A large value on other members moves once one of those is the fullest.
+        let spares_large_values = LazyCell::new(|| {
+            let pressure = self.pressures.of(shares[0].member.class);
+            pressure.is_full_of_small_values()
+        });
+        let is_large_value = |object: &Object| {
+            let loss = self.metadata.loss(object);
+            !loss.has_other_copy() && !loss.is_small_value(object.value_size())
+        };
         let eviction_class = |object: &Arc<Object>| match eviction.class_for_space(object, by) {
+            EvictionClass::Now
+                if spared.get() < MAX_SPARED && *spares_large_values && is_large_value(object) =>
+            {
+                spared.update(|it| it + 1);
+                EvictionClass::Last
+            }
             EvictionClass::Now
                 if spared.get() < MAX_SPARED
                     && self.metadata.backup_lag(object).is_some()
