@@ -33,7 +33,9 @@ const PAUSED: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) struct Threads {
     permits: Arc<Semaphore>,
-    /// When an operation last started or ended.
+    /// When an operation last got a thread.
+    last_start: Mutex<Instant>,
+    /// When an operation last ended.
     progress: Arc<Mutex<Instant>>,
     time: Arc<Mutex<DiskTime>>,
 }
@@ -50,6 +52,7 @@ impl Threads {
     pub(super) fn new() -> Self {
         Self {
             permits: Arc::new(Semaphore::new(THREADS)),
+            last_start: Mutex::new(clock::now()),
             progress: Arc::new(Mutex::new(clock::now())),
             time: Arc::default(),
         }
@@ -72,7 +75,7 @@ impl Threads {
 
     fn start(&self, permit: OwnedSemaphorePermit) -> Thread {
         let began = clock::now();
-        *self.progress.lock() = began;
+        *self.last_start.lock() = began;
         Thread {
             began,
             time: self.time.clone(),
@@ -86,13 +89,7 @@ impl Threads {
         let mut operation = pin!(operation);
         let mut began = clock::now();
         loop {
-            let progress = *self.progress.lock();
-            let has_free_thread = self.permits.available_permits() > 0;
-            let since = if has_free_thread {
-                progress.max(began)
-            } else {
-                progress
-            };
+            let since = self.idle_since(began);
             let until = (since + HANG_TIMEOUT)
                 .min(began + OPERATION_TIMEOUT)
                 .max(clock::now());
@@ -103,10 +100,22 @@ impl Threads {
             if now > until + PAUSED {
                 began = now;
                 *self.progress.lock() = now;
-            } else if *self.progress.lock() <= since || now >= began + OPERATION_TIMEOUT {
+            } else if self.idle_since(began) <= since || now >= began + OPERATION_TIMEOUT {
                 return None;
             }
         }
+    }
+
+    /// Returns since when the disk has kept an operation waiting that `began` at that time.
+    ///
+    /// A later operation that starts is no progress: each of them would otherwise postpone the timeout.
+    fn idle_since(&self, began: Instant) -> Instant {
+        let waits_since = if self.permits.available_permits() > 0 {
+            began
+        } else {
+            began.min(*self.last_start.lock())
+        };
+        waits_since.max(*self.progress.lock())
     }
 }
 
@@ -135,5 +144,17 @@ mod tests {
         drop(thread);
         let time = threads.time();
         assert!(time.operations == 1 && time.micros >= 3000, "{time:?}");
+    }
+
+    #[tokio::test]
+    async fn only_an_operation_that_ends_is_progress() {
+        let threads = Threads::new();
+        let began = clock::now();
+        let _hung = threads.take().await;
+        sleep(Duration::from_millis(3)).await;
+        let later = threads.take().await;
+        assert_eq!(threads.idle_since(began), began);
+        drop(later);
+        assert!(threads.idle_since(began) > began);
     }
 }
