@@ -59,14 +59,21 @@ impl LeaderClient {
         Ok(deleted > 0)
     }
 
-    /// Waits until no replaced or deleted value of `key` can be recovered.
+    /// Waits until no replaced or deleted value of `key` can be recovered. A leader without `IC.DELETE` cannot be asked.
     ///
     /// # Errors
     ///
     /// Fails if the request does, or if nodes may still have such a value.
     pub async fn until_cleared(&self, key: &Bytes) -> Result<(), Error> {
-        // No value has this version.
-        self.delete_version(key, Version::default()).await.map(drop)
+        let delete = ControlCommand::Delete {
+            key: key.clone(),
+            // No value has this version.
+            version: Version::default(),
+        };
+        let waiting = self.control().execute(&delete);
+        self.if_capable(Capability::ConditionalDelete, waiting)
+            .await
+            .map(drop)
     }
 
     /// Drops the routes of a write that sends no more units, and returns its connection guard.
