@@ -497,8 +497,7 @@ async fn is_allowed_by_witness(
     let Some(record) = cache.features.nodes.leader_record() else {
         return true;
     };
-    // An empty view is sent to nobody, and its leader must wait for the record to expire instead.
-    if view.members.is_empty() || fail_point("witness_precedes_view") {
+    if fail_point("witness_precedes_view") {
         return true;
     }
     let has_majority = [&view.members, &view.old_members].iter().all(|members| {

@@ -85,16 +85,16 @@ impl Responders {
     ///
     /// The witness has confirmed `min_view`, which therefore needed no quorum, and has replaced all views before it.
     ///
-    /// A view without any members counts as none. The members that followed it needed no quorum of it, so only they
+    /// A view without members counts as none. The members that joined after it needed no quorum of it, so only they
     /// know of the later views, and every node must be asked.
     pub(super) fn view(&self, min_view: ViewId) -> Option<MembershipView> {
         let views = self.0.values().filter_map(|it| it.view.as_ref());
         let latest = views.reduce(|latest, it| if it.supersedes(latest) { it } else { latest })?;
-        if latest.id < min_view || latest.members.is_empty() && latest.old_members.is_empty() {
+        if latest.id < min_view {
             return None;
         }
         if latest.old_members.is_empty() || latest.id == min_view || self.may_be_committed(latest) {
-            return Some(latest.clone());
+            return (!latest.members.is_empty()).then(|| latest.clone());
         }
         Some(MembershipView {
             members: latest.old_members.clone(),

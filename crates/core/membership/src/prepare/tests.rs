@@ -115,6 +115,13 @@ fn view_that_the_witness_confirmed_replaces_older_ones_without_a_quorum() {
 
 #[test]
 fn view_without_members_does_not_end_the_search_for_later_ones() {
+    let proposal = MembershipView {
+        old_members: vec![entry(13)],
+        ..view(2, [])
+    };
+    let (proposed, now) = prepare(&proposal, [13]);
+    assert!(matches!(proposed.status(now), PrepareStatus::Wait(_)));
+
     let (mut prepare, now) = prepare(&view(2, []), [13]);
     assert!(matches!(prepare.status(now), PrepareStatus::Wait(_)));
     reply(&mut prepare, 12, Some(&view(1, [12])), None, now);

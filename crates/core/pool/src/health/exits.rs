@@ -5,8 +5,8 @@
 //! stay, until a view without it is committed.
 //!
 //! If too few stay to hold a backlog, the witness must first know that there is none. The last members
-//! are not removed from the view: a new leader that met an empty view would trust it without asking
-//! any later member.
+//! are not removed from the view: a leader of release 0.5.0 that met an empty view would trust it without
+//! asking any later member.
 
 use std::sync::Arc;
 
