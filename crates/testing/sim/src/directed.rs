@@ -113,7 +113,7 @@ pub(crate) fn swarm(directed: Directed) -> Swarm {
         Directed::SilentInRecovery => small((7, 1, 1)),
         Directed::ManySilent => small((7, 3, 1)),
         Directed::StaleHalf | Directed::LateWitness | Directed::EmptyStart => small((2, 1, 1)),
-        Directed::StaleMajority => Swarm {
+        Directed::StaleMajority | Directed::StaleMembers => Swarm {
             dead_after: "10s",
             // With a parity of 2, two members would be no quorum, and would wait for the witness.
             ..Swarm::directed((3, 2, 1), Size::Large)
@@ -235,6 +235,7 @@ pub(crate) async fn play(directed: Directed, world: &Arc<World>) {
         Directed::StaleHalf => stale_members::stale_half(world).await,
         Directed::LateWitness => stale_members::late_witness(world).await,
         Directed::StaleMajority => stale_members::stale_majority(world).await,
+        Directed::StaleMembers => stale_members::all_stale(world).await,
         Directed::SlowClock => stale_members::slow_clock(world).await,
         Directed::EmptyStart => stale_members::empty_start(world).await,
         Directed::Handover => replicas::handover(world).await,

@@ -218,6 +218,11 @@ pub const RULES: &[Rule] = &[
         "a leader that starts empty records at the witness that all earlier views are stale",
     ),
     rule(
+        "loss_of_all_members_ends_old_views",
+        Directed::StaleMembers,
+        "a leader that presumes all members dead records at the witness that their views are stale",
+    ),
+    rule(
         "epoch_above_record",
         Directed::SlowClock,
         "a leader replaces a record at the witness only with a higher epoch",

@@ -368,6 +368,8 @@ pub enum Directed {
     LateWitness,
     /// A leader takes over without the witness, with a majority that its predecessor has left out.
     StaleMajority,
+    /// A leader presumes all members dead and continues with a new one. The next at first reaches only the earlier ones.
+    StaleMembers,
     /// After a leader has continued without one of two members, one with a slower clock starts empty.
     SlowClock,
     /// A leader starts empty, and the next one reaches only a node of the earlier pool.
@@ -566,6 +568,7 @@ impl Directed {
         Self::StaleHalf,
         Self::LateWitness,
         Self::StaleMajority,
+        Self::StaleMembers,
         Self::SlowClock,
         Self::EmptyStart,
         Self::Handover,
@@ -706,6 +709,7 @@ impl Directed {
             | Self::StaleHalf
             | Self::LateWitness
             | Self::StaleMajority
+            | Self::StaleMembers
             | Self::SlowClock
             | Self::EmptyStart
             | Self::LostHost
@@ -815,6 +819,7 @@ impl Directed {
             Self::Overtaken
             | Self::EmptyStart
             | Self::StaleMajority
+            | Self::StaleMembers
             | Self::RefetchedPages
             | Self::LostExtent
             | Self::LeasedKey

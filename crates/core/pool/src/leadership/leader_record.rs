@@ -452,7 +452,11 @@ impl LeaderRecord {
             if due.is_zero() {
                 // If the record will say that there are no members, block joins before writing it.
                 self.membership.before_write(wanted.electorate);
-                if let (Electorate::Minority, Some(number)) = (wanted.electorate, wanted.proposal) {
+                // Also if no member is left. They may only be unreachable, and will miss the deletes of later members.
+                if let Some(number) = wanted.proposal
+                    && (wanted.electorate == Electorate::Minority
+                        || !fail_point("loss_of_all_members_ends_old_views"))
+                {
                     let epoch = self.epoch.get();
                     self.raise_min_view(ViewId { epoch, number });
                 }

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     faults::{heal_partitions, partition_from_nodes},
-    history::Invocation,
+    history::{Completion, Invocation},
     platform::{kill_node, kill_proxy},
     world::{Instance, Run, World},
 };
@@ -135,9 +135,8 @@ pub(super) async fn empty_start(world: &Arc<World>) {
     ask(world, &third, GET).await;
 }
 
-/// A leader continues with one of three members. The next one reaches only the other two, and takes
-/// over without the witness. It must step down when it finds the record.
-pub(super) async fn stale_majority(world: &Arc<World>) {
+/// Returns the only proxy of a pool in which all nodes hold a chunk of key 1.
+async fn begin_with_all_members(world: &Arc<World>) -> Run {
     world.witness.make_reliable(20);
     let [leader, other] = begin_with_members(world).await;
     // A node whose first wake has failed is no member yet.
@@ -148,10 +147,42 @@ pub(super) async fn stale_majority(world: &Arc<World>) {
         ask(world, &leader, set(1)).await;
         until_healthy(world).await;
     }
+    kill_proxy(world, &other);
+    leader
+}
+
+/// A leader presumes all members dead, and deletes a key with a new one. The next leader at first reaches only a
+/// majority of the earlier members.
+pub(super) async fn all_stale(world: &Arc<World>) {
+    let leader = begin_with_all_members(world).await;
+    let stale = instances(world);
+    stale.iter().for_each(|node| part(&leader, node));
+    // Longer than `--node-dead-after`.
+    pause(13_000, 15_000).await;
+    kill_node(world, &stale[0]);
+    // This wakes the node's replacement. The write itself may still be waiting for the other nodes when it times out.
+    ask(world, &leader, set(0)).await;
+    let deleted = ask(world, &leader, Invocation::Delete { key: 1 }).await;
+    let is_deleted = matches!(deleted, Completion::Deleted | Completion::Absent);
+    let mut current = instances(world);
+    current.retain(|node| stale.iter().all(|it| it.id != node.id));
+    let next = start_after(world, &leader);
+    current.iter().for_each(|node| part(&next, node));
+    campaigns_again(&next, 0).await;
+    read_after_partition(world, &next).await;
+    let read = ask(world, &next, Invocation::Get { key: 1 }).await;
+    if is_deleted && matches!(read, Completion::Value(_)) {
+        world.violation("a deleted value has returned with members that were presumed dead".into());
+    }
+}
+
+/// A leader continues with one of three members. The next one reaches only the other two, and takes
+/// over without the witness. It must step down when it finds the record.
+pub(super) async fn stale_majority(world: &Arc<World>) {
+    let leader = begin_with_all_members(world).await;
     let [current, stale @ ..] = &instances(world)[..] else {
         return;
     };
-    kill_proxy(world, &other);
     let min_view = world.witness.min_view();
     stale.iter().for_each(|node| part(&leader, node));
     until(|| world.witness.min_view() > min_view).await;
