@@ -138,6 +138,11 @@ impl ValueReader {
         options: ReadOptions,
     ) -> Self {
         let end = range.end.min(found.located().size);
+        let found = if key.is_some() {
+            found.for_first_attempt()
+        } else {
+            found
+        };
         Self {
             leader,
             key,
@@ -340,14 +345,12 @@ impl ValueReader {
             return Err(error.into());
         };
         self.leader.forget_lease(&key);
-        // The wait for silent nodes counts toward the failover wait, so that the two do not add up.
-        self.leader.control().endpoint().check_wait(began)?;
         let is_early = matches!(error, Error::TimedOut(_)) && self.timeout() < self.options.timeout;
         self.failures += 1;
         self.found = if is_early {
-            self.locate(key).await?
+            self.locate(key, began).await?
         } else if matches!(error, Error::Lost { .. }) {
-            let current = self.locate(key).await?;
+            let current = self.locate(key, began).await?;
             let error = if self.leader_decides() {
                 not_where_located()
             } else {
@@ -372,7 +375,7 @@ impl ValueReader {
                 error => error.into(),
             };
             retry.wait(failed).await?;
-            let current = self.locate(key).await?;
+            let current = self.locate(key, began).await?;
             if self.may_use_origin(&current) && !self.has_moved(&current) {
                 current.relayed()
             } else {
@@ -380,7 +383,7 @@ impl ValueReader {
             }
         } else if error.is_unsupported() && self.leader.knows_pages() {
             self.leader.stop_using_pages();
-            self.locate(key).await?
+            self.locate(key, began).await?
         } else {
             // A reader of extents has done its own retries.
             return Err(error.into());
@@ -411,9 +414,11 @@ impl ValueReader {
         self.leader.knows_pages() && !fail_point("leader_decides_misses")
     }
 
-    /// Returns the current location of this version.
+    /// Returns the current location of this version, for a caller that has been waiting since `began`.
     #[boxed]
-    async fn locate(&mut self, key: Bytes) -> Result<LocatedValue, ReadFailure> {
+    async fn locate(&mut self, key: Bytes, began: Instant) -> Result<LocatedValue, ReadFailure> {
+        // The wait for silent nodes counts toward the failover wait, so that the two do not add up.
+        self.leader.control().endpoint().check_wait(began)?;
         if let Some(find_leader) = &self.options.find_leader
             && let Some(leader) = find_leader().await
         {

@@ -170,6 +170,7 @@ impl LocatedValue {
         Ok(Self {
             inner,
             _early: None,
+            may_be_freed: false,
             lease: lease.map(|it| Arc::new(it) as _),
         })
     }

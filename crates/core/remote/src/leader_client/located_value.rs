@@ -27,6 +27,8 @@ pub struct LocatedValue {
     pub(super) _early: Option<Arc<EarlyReads>>,
     /// The guard of the read lease.
     pub(super) lease: Option<Arc<dyn Debug + Send + Sync>>,
+    /// See [`Holders::may_be_freed`].
+    pub(super) may_be_freed: bool,
 }
 
 #[derive(Debug)]
@@ -47,6 +49,13 @@ impl LocatedValue {
     /// Returns this value, keeping the units that have already been requested for it.
     pub(crate) fn with_early_reads(mut self, early: Option<EarlyReads>) -> Self {
         self._early = early.map(Arc::new);
+        self
+    }
+
+    /// Returns this value for the first attempt of a read that can locate it again. Without a read lease, a missing chunk
+    /// then suggests that the value has been replaced. In later attempts, the leader has confirmed that it has not.
+    pub(crate) fn for_first_attempt(mut self) -> Self {
+        self.may_be_freed = !self.has_read_lease();
         self
     }
 
@@ -161,8 +170,7 @@ impl Holders for LocatedValue {
     }
 
     fn may_be_freed(&self) -> bool {
-        // A longer value is kept by a read lease, which may be that of the value that lists it as an extent.
-        self.inner.geometry.stripes() == 1 && !self.has_read_lease()
+        self.may_be_freed
     }
 
     fn give_up(&self, index: usize, _member: MemberId) {
