@@ -48,6 +48,24 @@ pub(crate) fn secret() -> Secret {
     Secret::new(b"a secret of the tests").unwrap()
 }
 
+/// Returns the settings of a leader without parity or a witness.
+pub(crate) fn settings(timing: LifecycleTimings, advertise: String) -> Settings {
+    Settings {
+        timing,
+        secret: secret(),
+        advertise,
+        epoch: Epoch::new(1, 0),
+        run: RunId(1),
+        parity: 0,
+        lease: Duration::from_secs(5),
+        lifetimes: Lifetimes::default(),
+        clock: PoolClock::default(),
+        witness: None,
+        survive_host: false,
+        encrypt_links: Default::default(),
+    }
+}
+
 /// Switches and counters of the scripted node.
 #[derive(Debug, Default)]
 pub(crate) struct NodeScript {
@@ -138,20 +156,7 @@ impl Pool {
         let node_listener = infinicache_socket::listen(local, Keepalive::INTERNAL);
         let (node_listener, platform) = (node_listener.await.unwrap(), bind().await);
         let script = Arc::new(NodeScript::default());
-        let settings = Settings {
-            timing,
-            secret: secret(),
-            advertise: node_listener.local_addr().unwrap().to_string(),
-            epoch: Epoch::new(1, 0),
-            run: RunId(1),
-            parity: 0,
-            lease: Duration::from_secs(5),
-            lifetimes: Lifetimes::default(),
-            clock: PoolClock::default(),
-            witness: None,
-            survive_host: false,
-            encrypt_links: Default::default(),
-        };
+        let settings = settings(timing, node_listener.local_addr().unwrap().to_string());
         let url: Uri = format!("http://{}", platform.local_addr().unwrap())
             .parse()
             .unwrap();

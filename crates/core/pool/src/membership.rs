@@ -451,6 +451,11 @@ impl Membership {
         self.state().inherited
     }
 
+    /// Returns a view number that is higher than that of any proposal so far.
+    pub(crate) fn next_view_number(&self) -> u64 {
+        self.state().view.number() + 1
+    }
+
     /// Returns the electorate that the witness should record.
     pub(crate) fn electorate(&self) -> WantedElectorate {
         self.state().electorate()

@@ -427,6 +427,9 @@ async fn recover_from_view(
         // the inventories were read.
         return Err(RetryReason::PromisesInDoubt);
     }
+    if let Some(record) = nodes.leader_record() {
+        record.end_earlier_views();
+    }
     // The newest removal is known only if every member reports one and no value was lost, because a
     // lost value is indistinguishable from a deleted one.
     let removed = responders.iter().map(|member| member.removed);

@@ -23,8 +23,8 @@ pub struct Record {
     /// The state of the write-back buckets. Release 0.2 omits it.
     #[serde(default)]
     pub backlog: BacklogMark,
-    /// The last view that the witness confirmed in place of a majority. The members that it left out never learned
-    /// of it, so the older views that they report are stale. Releases before 0.4 omit it.
+    /// The oldest view that a leader may accept. The nodes that later views left out may never have learned of
+    /// those, so the older views that they report are stale. Releases before 0.4 omit it.
     #[serde(default)]
     pub min_view: ViewId,
 }

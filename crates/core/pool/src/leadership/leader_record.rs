@@ -180,6 +180,17 @@ impl LeaderRecord {
         *min_view = view.max(*min_view);
     }
 
+    /// Makes later records reject the views of earlier leaders. Call this once this leader's first view is committed.
+    ///
+    /// Such a view may be an abandoned proposal, whose new members never learn of any later view.
+    pub fn end_earlier_views(&self) {
+        // A leader that has yet to acquire the record would take its own inherited view for stale.
+        if self.is_acquired() {
+            let epoch = self.epoch.get();
+            self.raise_min_view(ViewId { epoch, number: 0 });
+        }
+    }
+
     /// Returns whether a leader has continued without the members that reported `view`.
     fn has_stale_members(&self, view: ViewId) -> bool {
         view < self.min_view()
@@ -299,6 +310,11 @@ impl LeaderRecord {
         if electorate == Electorate::Nobody {
             self.lease
                 .witnessed(sent + lease * USABLE_LEASE_PERCENT / 100);
+        } else {
+            // A successor that finds the first member waits only for that member's lease, although this leader may never
+            // learn that the member has stored its view.
+            let members_lease = self.lease.length() * USABLE_LEASE_PERCENT / 100;
+            self.lease.limit_witnessed(sent + members_lease);
         }
         Ok(true)
     }
@@ -398,18 +414,22 @@ impl LeaderRecord {
 
     /// Registers a leader that has found no members in `epoch`, once the existing record has expired.
     async fn acquire_without_members(&self, epoch: u64) -> Result<(), StepDown> {
+        let was_empty = self.last_electorate() == Some(Electorate::Nobody);
         let mut backoff = BACKOFF;
         while let Err(error) = self.read().await {
             warn!(%error, "cannot read the witness, which is required to lead without members; retrying");
             backoff.sleep().await;
         }
-        // A leader with a higher epoch may have members that this one has not looked for.
-        if self.epoch.get() != epoch || self.lease.is_fenced() {
+        // Another leader may have members that this one has not looked for.
+        let has_new_members = was_empty && self.names_members();
+        if has_new_members || self.epoch.get() != epoch || self.lease.is_fenced() {
             return Err(StepDown::OtherLeader);
         }
-        // Earlier members may only be unreachable, and will miss the deletes of this pool.
+        // Earlier members may only be unreachable, and will miss the deletes of this pool. They may also have stored a
+        // view of this leader, from an attempt to recover that has failed.
         if !fail_point("empty_start_ends_old_views") {
-            self.raise_min_view(ViewId { epoch, number: 0 });
+            let number = self.membership.next_view_number();
+            self.raise_min_view(ViewId { epoch, number });
         }
         loop {
             let last = self.last.lock().clone();
@@ -550,3 +570,6 @@ impl LeaderRecord {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

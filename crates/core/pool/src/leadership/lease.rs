@@ -154,6 +154,11 @@ impl ServingLease {
         self.witnessed_until.store(self.millis(until), Relaxed);
     }
 
+    /// Makes the witness's lease end at `until` at the latest.
+    pub(crate) fn limit_witnessed(&self, until: Instant) {
+        self.witnessed_until.fetch_min(self.millis(until), Relaxed);
+    }
+
     /// Ends the lease permanently. Later replies from members do not renew it.
     pub(crate) fn resign(&self) {
         self.resigned.store(true, Relaxed);

@@ -163,6 +163,8 @@ impl ViewState {
         self.view.reset_view();
         self.instances.clear();
         self.inherited = None;
+        // An empty start records that there are no members, so the first to join must wait for the witness.
+        self.witness = self.witness.map(|_| Electorate::Nobody);
     }
 
     /// Requests that a member be added to the view.
@@ -362,4 +364,20 @@ fn entries(
         host: state.view.host(*instance).map(str::to_owned),
     };
     members.iter().map(entry).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::NodeScript;
+
+    #[test]
+    fn members_wait_for_the_witness_after_an_inherited_view_is_discarded() {
+        let mut state = ViewState::new(0, Duration::from_secs(2), Epoch::new(1, 0), true);
+        let view = NodeScript::default().promise().view.unwrap();
+        state.inherit(&view, |_| true);
+        assert!(state.may_have_members());
+        state.reset();
+        assert!(!state.may_have_members());
+    }
 }
