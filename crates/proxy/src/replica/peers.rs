@@ -321,11 +321,12 @@ impl Peers {
             }
             let status = Status::parse(&line, &self.shared.secret, &nonce, sequence);
             let status = status.ok_or(io::ErrorKind::InvalidData)?;
-            if sequence == 0 && status.id != self.shared.own {
-                info!(%address, id = %status.id, "connected to peer");
-            }
+            let id = status.id;
             backoff.reset();
             self.record_status(address, Some(status));
+            if sequence == 0 && id != self.shared.own {
+                info!(event = "peer_connected", %address, %id, "connected to peer");
+            }
         }
         Ok(())
     }
