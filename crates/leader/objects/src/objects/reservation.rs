@@ -48,10 +48,11 @@ const CAPACITY_DEADLINE: Duration = Duration::from_secs(1);
 /// The backoff before a write checks again for evictable values. Only its deadline limits it.
 const CAPACITY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::MAX);
 
-/// The maximum number of values with an overdue backup that one write passes over.
+/// The maximum number of values that one write passes over, so that they are evicted last.
 ///
-/// If their backup cannot be awaited they are evicted last, because other values can be parked. The
-/// limit matters while the store is down, when all backups are overdue.
+/// It spares values whose overdue backup cannot be awaited, because other values can be parked. In a class that is full
+/// of small values, it also spares large ones, because those can still move. The limit matters while the store is down,
+/// when all backups are overdue.
 const MAX_SPARED: usize = 256;
 
 /// The number and total size of the coldest values to back up when a write waits for a backup, so
@@ -170,18 +171,14 @@ impl Reservations {
             let loss = self.metadata.loss(object);
             !loss.has_other_copy() && !loss.is_small_value(object.value_size())
         };
+        let has_overdue_backup = |object: &Arc<Object>| {
+            self.metadata.backup_lag(object).is_some() && !eviction.can_await_backup(object)
+        };
+        let should_spare = |object: &Arc<Object>| {
+            *spares_large_values && is_large_value(object) || has_overdue_backup(object)
+        };
         let eviction_class = |object: &Arc<Object>| match eviction.class_for_space(object, by) {
-            EvictionClass::Now
-                if spared.get() < MAX_SPARED && *spares_large_values && is_large_value(object) =>
-            {
-                spared.update(|it| it + 1);
-                EvictionClass::Last
-            }
-            EvictionClass::Now
-                if spared.get() < MAX_SPARED
-                    && self.metadata.backup_lag(object).is_some()
-                    && !eviction.can_await_backup(object) =>
-            {
+            EvictionClass::Now if spared.get() < MAX_SPARED && should_spare(object) => {
                 spared.update(|it| it + 1);
                 EvictionClass::Last
             }
